@@ -22,7 +22,7 @@ _REVOCATION = f"{_MESH} features/revocation features/holders cluster/holders* e2
 _VAULT = "contract/server/providers */vault_*"
 _HSM = "contract/server/providers/*_test.py features/hsm sim/hsm* */hsm_* cluster/shared_device*"
 _RELEASES = "cluster/upgrade* cluster/former_release* cluster/release_samples*"
-_BACKUPS = "cluster/backups* cluster/snapshot* cluster/from_snapshot* fault/restore*"
+_BACKUPS = "features/backups cluster/backups* cluster/snapshot* cluster/from_snapshot* fault/restore*"
 _SECRET = "cluster/keyring* cluster/erasure* fault/stolen_server*"
 
 # Changed files -> slow tests below ``tests/``. Every row that matches counts. A source file also selects the folders of
@@ -49,6 +49,10 @@ TESTS = {
     "caserver/server/authority/rotation/* caserver/server/state/* caserver/*/replication/* caserver/*/ca_settings/* caserver/server/node/*": "features/search",
     "caserver/server/authority/access/* caserver/server/acl/*": "sim/acl* cluster/acl* cluster/join*",
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
+    "caserver/server/state/*": "contract/server/state/machine/levels* unit/server/state/machine/level_gates*",
+    "caserver/server/acl/* caserver/*/access/* caserver/*join* caserver/*login*": "features/acl features/hosts features/logins features/machines",
+    "caserver/health/* caserver/server/api/checks/*": "features/health",
+    "caserver/server/authority/rotation/* caserver/cli/ca/*": "features/rotation features/machines",
     "caserver/server/authority/grants/*": "features/grants",
     "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py caserver/*/key_change.py": f"{_SECRET} {_RELEASES}",
     "caserver/*seal* caserver/cli/*secret* caserver/cli/*/folder_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",

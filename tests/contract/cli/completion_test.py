@@ -102,7 +102,7 @@ def completed_by_bash(tmp_path: Path, *words: str) -> list[str]:
     return run("bash", script, tmp_path).split()
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "expected"),
     [

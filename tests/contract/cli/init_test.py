@@ -176,6 +176,7 @@ def test_a_list_without_servers_is_refused(tmp_path, capsys):
     assert "at least one server" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_failed_write_leaves_nothing(tmp_path):
     command = agent_command("init", f"-out={tmp_path}/new/out", "ca1=192.0.2.1")
 

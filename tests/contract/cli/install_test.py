@@ -194,6 +194,7 @@ def test_a_port_that_the_unit_cannot_open_is_named_before_the_first_step(system,
     assert "cannot open port 443" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_join_string_for_one_service_does_not_cut_off_another(system, join_flag):
     system.workload(join_flag(), *WEB)
     system.workload("-service=db", "-out=/run/caserver/db")
@@ -304,6 +305,7 @@ def test_further_services_are_added_and_none_is_replaced(system, join_flag):
         system.workload("-service=denied", "-out=/run/caserver/denied")
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("words", "message"),
     [

@@ -65,6 +65,7 @@ async def test_the_key_of_a_signed_csr_stays(world, run, tmp_path, form, writer)
         assert kept(tmp_path) == ({"key.pem.kept-1": text} if is_known else {})
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("form", ["SEC1", "PKCS#8"])
 @pytest.mark.parametrize("command", ["sign {}/csr", "sign {}/other -service=db", "cert web"])
 async def test_your_key_in_the_file_of_a_signed_leaf_stays_once(world, run, tmp_path, form, command):

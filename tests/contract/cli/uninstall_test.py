@@ -317,6 +317,7 @@ def test_erase_follows_no_link_that_a_service_has_put_into_its_directory(server)
     assert left(server) == {"home/letters/1"}
 
 
+@pytest.mark.slow
 def test_a_host_returns_without_a_join_until_its_key_is_erased(system, join_flag, capsys):
     system.workload(join_flag(), *WEB)
     host = json.loads(system.text("var/lib/caserver-workload/joined.json"))["hosts"][-1]

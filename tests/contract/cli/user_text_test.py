@@ -56,6 +56,7 @@ def test_errors_and_warnings_have_no_control_characters(capsys: pytest.CaptureFi
     assert error.replace("\n", "").isprintable()
 
 
+@pytest.mark.slow
 @given(st.text(st.characters()))
 def test_json_keeps_its_meaning_and_a_cell_its_row(text: str) -> None:
     assert json.loads(as_json(text)) == json.loads(json.dumps(text))

@@ -145,6 +145,7 @@ def test_another_address_than_a_unix_socket_is_refused(address: str) -> None:
         WorkloadAPI(address)
 
 
+@pytest.mark.slow
 async def test_closing_ends_the_thread_at_any_point_of_a_refused_call(tmp_path: Path) -> None:
     """A cancellation may meet the end of the call for the roots."""
     for _ in range(40):

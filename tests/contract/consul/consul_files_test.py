@@ -144,6 +144,7 @@ def test_older_acl_keys_are_refused(tmp_path: Path) -> None:
     assert "xxx" not in caught.value.detail
 
 
+@pytest.mark.slow
 def test_a_server_runs_with_a_consul_file_and_consul_flags(tmp_path: Path) -> None:
     file = copy_to(FILES / "single" / "configuration_management.json", tmp_path)
     http, server, forward = free_ports(3)

@@ -133,6 +133,7 @@ def test_a_leaf_is_not_valid_for_the_host_name_of_another_service(tmp_path: Path
     assert "hostname mismatch" in output
 
 
+@pytest.mark.slow
 def test_a_csr_from_openssl_is_accepted(tmp_path: Path):
     service = ServiceID(TRUST_DOMAIN, DATACENTER, "web")
     arguments = [

@@ -41,7 +41,7 @@ def test_validity_is_checked_at_the_given_time():
     assert prove(cells, NOW + timedelta(days=365))[0].endswith("expired at 2030-06-04T11:59:00Z")
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("old_key", CA_KEYS)
 def test_rotations_between_all_key_types_pass(old_key: str):
     for new_key in (*CA_KEYS, "rsa-4096"):
@@ -103,6 +103,7 @@ def test_the_extensions_of_a_root_are_enforced(pem: str, reason: str | None):
     assert (failures == []) == (reason is None), failures
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     ("permitted", "excluded"),
     [

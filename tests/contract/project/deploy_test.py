@@ -162,7 +162,7 @@ def test_the_image_has_no_known_mistake() -> None:
     assert (done.returncode, done.stdout) == (0, "")
 
 
-@pytest.mark.quick(cases=29)
+@pytest.mark.quick(cases=8)
 @pytest.mark.parametrize(
     ("name", "version"),
     [
@@ -175,6 +175,7 @@ def test_kubernetes_knows_every_field(name: str, version: str) -> None:
     assert kubernetes_validate.validate(MANIFESTS[name], version, strict=True)
 
 
+@pytest.mark.slow
 def test_every_container_starts_with_its_configuration(
     secrets: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

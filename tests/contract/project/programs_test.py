@@ -79,6 +79,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("arguments", [("all",), ("slow",), ("e2e",), ("unit", "tests/fault/")])
 def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
     assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", "micromamba", "micromamba"])
@@ -96,6 +97,7 @@ def test_a_small_run_installs_nothing(machine: Machine, arguments: str) -> None:
     assert "    scripts/apt-install chromium nginx\n" in advice
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("arguments", "selection"),
     [
@@ -156,6 +158,7 @@ def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> N
     assert advice.splitlines()[1:] == ["    scripts/apt-install chromium"]
 
 
+@pytest.mark.slow
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
     advice, calls = machine.test("all", OFFLINE="yes")
 

@@ -33,6 +33,7 @@ SLOW = {f"{tier}:{name}" for tier in ("unit", "e2e") for name in ("slow", "progr
 }
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
@@ -79,6 +80,7 @@ def files(*folders):
     return [str(each.relative_to(ROOT)) for each in found if each.is_file() and each.suffix != ".pyc"]
 
 
+@pytest.mark.slow
 def test_every_source_file_has_slow_tests():
     sources = [each for each in files("caserver", "deploy", "scripts") if "/shipped/" not in each]
 
@@ -92,6 +94,7 @@ def test_every_file_of_the_slow_tiers_runs_for_some_change():
     assert [each for each in slow if not each.startswith(selected)] == []
 
 
+@pytest.mark.slow
 def test_no_row_is_stale():
     present = [*files("caserver", "configs", "deploy", "scripts", "tests"), *(each.name for each in ROOT.iterdir())]
     sources = [pattern for row in (*changed.TESTS, *changed.TRIALS) for pattern in row.split()]
@@ -101,6 +104,7 @@ def test_no_row_is_stale():
     assert [pattern for pattern in tests if not any((ROOT / "tests").glob(pattern))] == []
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     ("file", "needed", "spared"),
     [
@@ -122,6 +126,7 @@ def test_a_change_selects_its_slow_tests(file, needed, spared):
     assert (needed in selected, spared in selected) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_deleted_test_selects_nothing():
     assert changed.slow_tests(["tests/e2e/gone_test.py", ".gitignore"]) == []
 

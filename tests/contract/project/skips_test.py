@@ -79,6 +79,7 @@ def test_skips_fail_the_run_and_are_named_at_its_end(tmp_path: Path, workers: in
     ]
 
 
+@pytest.mark.slow
 def test_an_allowed_skip_passes(tmp_path: Path) -> None:
     status, lines = run(tmp_path, "--fail-on-skip", "allowed_test.py")
 
@@ -87,6 +88,7 @@ def test_an_allowed_skip_passes(tmp_path: Path) -> None:
     assert "get a disk" not in lines
 
 
+@pytest.mark.slow
 def test_without_the_option_skips_only_bring_advice(tmp_path: Path) -> None:
     status, lines = run(tmp_path)
 

@@ -167,6 +167,7 @@ async def test_the_anonymous_token_can_have_policies(world: World) -> None:
     assert (await get(world, "/v1/operator/raft/configuration", "")).status == 200
 
 
+@pytest.mark.quick(cases=7)
 @pytest.mark.parametrize(
     ("document", "text"),
     [

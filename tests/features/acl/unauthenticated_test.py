@@ -35,6 +35,7 @@ async def serve_at(world: World, unauthenticated_per_second: float) -> None:
     await world.server.start()
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("token", ["", UNKNOWN], ids=["none", "unknown"])
 async def test_no_unauthenticated_call_changes_anything(world: World, token: str) -> None:
     before = b"".join(encode_state(world.log.state))
@@ -88,7 +89,7 @@ async def test_a_closing_server_cancels_waiting_requests(world: World) -> None:
             await each
 
 
-@pytest.mark.quick(cases=30)
+@pytest.mark.quick(cases=7)
 @pytest.mark.parametrize("node", ["n1", "n2"], ids=["leader", "follower"])
 @pytest.mark.parametrize(
     ("method", "path"), [each for each, line in LINES.items() if ":" in line.needs and each[0] != "GET"]

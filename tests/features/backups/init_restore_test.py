@@ -72,6 +72,7 @@ async def test_a_backup_that_admits_everybody_causes_a_warning(lost, tmp_path, c
     assert "any client gets leaves" in capsys.readouterr().err
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(
     ("words", "fault"),
     [

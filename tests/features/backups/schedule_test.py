@@ -181,6 +181,7 @@ async def test_the_last_backup_from_before_a_restore_is_kept(tmp_path):
     assert (kept(tmp_path), len(files(tmp_path))) == ([last], 2)
 
 
+@pytest.mark.slow
 async def test_a_second_cluster_from_the_same_file_keeps_the_last_backup_of_the_first(tmp_path):
     async with started(tmp_path / "old") as rig:
         old = newest(tmp_path / "old").read_bytes()
@@ -307,6 +308,7 @@ async def test_an_update_of_a_host_is_saved_soon(tmp_path, update):
         assert saved_state(tmp_path).acl.host("h") == rig.log.state.acl.host("h") != known
 
 
+@pytest.mark.slow
 async def test_changes_at_a_partner_push_out_no_backup(tmp_path):
     roots = [Domain("eu.example", key).root for key in ("ec-256", "ec-384")]
     async with started(tmp_path) as rig:

@@ -155,6 +155,7 @@ async def test_each_mistake_has_the_status_of_the_standard(federation, tmp_path)
         assert await status(tmp_path / "web", VALIDATE_PATH, request) in (OK, INVALID_ARGUMENT)
 
 
+@pytest.mark.slow
 async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation, tmp_path):
     ca, clock = federation.ca, HurriedClock()
     with socket.create_server((LOOPBACK, 0)) as free:
@@ -205,6 +206,7 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
     assert not listens(port)
 
 
+@pytest.mark.slow
 def test_an_agent_without_these_features_loads_no_library_for_them():
     code = "import sys, caserver.host.workload.process, caserver.host.workload.grpc_server; print({'jwt', 'aiohttp'} & {*sys.modules})"
 

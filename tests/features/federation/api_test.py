@@ -246,7 +246,7 @@ async def garbled(eu, url):
     return b'{"Offer": "AA==", "Signers": {"Certificates": ["x"], "Signatures": []}}'
 
 
-@pytest.mark.quick(cases=4)
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     "answer",
     [replayed, for_another_cluster, altered, signed_by_the_public_list, from_a_server_without_a_majority, garbled],
@@ -447,6 +447,7 @@ async def test_a_server_that_may_be_behind_gives_out_no_bundles(net):
     assert (await us.world.fetch("POST", "/v1/connect/ca/bundles", {}, b"{}", advance=10)).status == 500
 
 
+@pytest.mark.slow
 async def test_a_withdrawal_ends_the_roots_that_a_restore_has_lost(net):
     us, eu = await net.pair()
     backup = await eu.backup()
@@ -514,6 +515,7 @@ async def test_later_roots_and_keys_arrive_beside_an_unusable_root(net):
     assert "nothing has changed" in (await us.add(eu, Replace=True)).text
 
 
+@pytest.mark.slow
 async def test_a_repeated_withdrawal_ends_a_lost_root_when_the_partners_hosts_have_moved(net):
     us, eu = await net.pair()
     backup = await eu.backup()

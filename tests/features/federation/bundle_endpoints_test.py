@@ -175,6 +175,7 @@ async def test_https_spiffe_verifies_an_endpoint_of_a_third_domain_with_the_bund
         read(await us.add(**wanted, Replace=True))
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("host", "path", "size", "refusal"),
     [

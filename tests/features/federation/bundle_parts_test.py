@@ -183,6 +183,7 @@ async def test_partners_that_share_a_root_get_a_warning(net):
     assert "shares a root with other.example" in read(await us.add(**FILE, Bundle=COMPANY.bundle.pem))["Warnings"][-1]
 
 
+@pytest.mark.slow
 async def test_an_endpoint_that_becomes_unusable_never_ends_trust_in_silence(net):
     us = await following(net, bundle(root(EU.root), JWK))
     answers = [
@@ -228,6 +229,7 @@ async def test_too_many_jwt_keys_do_not_hold_up_a_new_root_or_push_out_a_stored_
     assert "301 JWT keys, of which not all fit" in problem
 
 
+@pytest.mark.slow
 def test_of_thousands_of_jwt_keys_the_stored_and_the_last_ones_count():
     keys = [JWK, *(JWK | {"kid": f"{number:032}"} for number in range(2000))]
 

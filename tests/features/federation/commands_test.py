@@ -75,6 +75,7 @@ async def test_settings_of_the_issuer_stay_without_their_flag(run):
     assert "JWT-SVIDs are off." in await run("connect ca jwt-issuer disable")
 
 
+@pytest.mark.quick(cases=7)
 @pytest.mark.parametrize(
     ("words", "text"),
     [

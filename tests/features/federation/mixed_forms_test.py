@@ -72,6 +72,7 @@ def test_a_certificate_whose_dashes_are_damaged_is_named():
     assert (forms.certificates(text), "BEGIN line is damaged" in forms.ignored(text)) == ([FIRST], True)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("form", WRITERS)
 @pytest.mark.parametrize("is_first", [True, False])
 def test_a_root_that_is_cut_off_beside_pem_is_refused_or_named(form, is_first):

@@ -40,6 +40,7 @@ async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_re
     assert "Ask the operator of each partner" in us.told[-1]
 
 
+@pytest.mark.slow
 async def test_a_revocation_names_the_partner_in_each_wait(net, us, capsys):
     await add_caserver(net, us)
     await us.agent("web-1")
@@ -54,6 +55,7 @@ async def test_a_revocation_names_the_partner_in_each_wait(net, us, capsys):
     assert "the partner eu.example cannot report" in waits
 
 
+@pytest.mark.slow
 async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_result(us, run):
     await add_file_partner(us)
     await us.agent("web-1")
@@ -70,6 +72,7 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     )
 
 
+@pytest.mark.slow
 async def test_a_released_spelling_prints_no_further_line_for_the_file_of_a_partner(us):
     await add_file_partner(us)
     await us.agent("web-1")
@@ -86,6 +89,7 @@ async def test_a_partner_that_does_not_trust_us_is_not_named(net, us):
     assert (await us.survey())["UnablePartners"] == []
 
 
+@pytest.mark.slow
 async def test_a_rotation_does_not_say_that_a_partner_gets_leaves(net, us, capsys):
     await add_caserver(net, us)
     net.cut.add("us.test")

@@ -119,6 +119,7 @@ async def test_the_shortest_of_wish_grant_and_setting_is_the_lifetime(world):
     assert content(await signed(world))[2] == HOUR
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(
     ("members", "text"),
     [

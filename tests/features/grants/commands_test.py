@@ -27,6 +27,7 @@ async def test_fields_without_a_flag_stay(run):
     assert await listed(run) == "No service has a grant."
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize(
     ("words", "code", "text"),
     [

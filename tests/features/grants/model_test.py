@@ -1,6 +1,7 @@
 """A client replaces a leaf when its grant changes, and only then."""
 
 import msgspec
+import pytest
 from msgspec.structs import replace
 
 from caserver.client.leaf import read_leaf
@@ -77,6 +78,7 @@ def test_names_of_an_unknown_grant_are_replaced():
     assert restarted(Client()).due_in > DAY
 
 
+@pytest.mark.slow
 def test_short_leaves_wait_for_the_restored_root_to_spread_and_still_move_in_time():
     client = Client(MANY, roots=(NEW,))
     client.sign(*(client.issue(each, seconds=600) for each in MANY))

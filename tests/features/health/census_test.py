@@ -39,6 +39,7 @@ async def test_a_count_for_former_roots_is_no_evidence():
         assert await site.of_route() == {"HoldersNotCounted": "pending"}
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("words", ["status", "doctor", "connect ca doctor"])
 async def test_a_command_does_not_wait_for_the_count_in_the_background(site, words):
     await site.world.clock.advance(100)
@@ -67,6 +68,7 @@ async def test_an_idle_server_rarely_counts_its_holders():
         assert site.world.node.surveyor.taken == 1
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     "orders", [None, {"finish": ""}, {"hold": ""}], ids=["by a command", "by the leader", "on hold"]
 )
@@ -90,6 +92,7 @@ async def test_the_route_starts_no_census_during_a_revocation(orders):
         assert b"ReceiptPage" in b"".join(answers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_held", [False, True])
 async def test_the_looks_of_a_waiting_leader_do_not_use_up_the_settle_time(is_held):
     async with site_of(age=100) as site:

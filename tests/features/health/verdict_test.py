@@ -38,6 +38,7 @@ async def test_a_healthy_cluster_has_signed_a_trial_leaf(site):
     assert "sign_leaves" in site.provider.calls
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("member", "code"), [("sign_leaves", "SigningFails"), ("check_credentials", "CannotSignAsLeader")]
 )
@@ -62,6 +63,7 @@ async def test_failed_trials_are_pending_and_then_a_failure_until_one_succeeds(s
     assert await site.agreed() == {}
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("changes", "found"),
     [
@@ -124,6 +126,7 @@ async def test_a_server_without_a_leader_answers(site):
     assert 'code="NotChecked"' in (await get(site.world, METRICS)).text
 
 
+@pytest.mark.quick(cases=1)
 async def test_a_rotation_without_cross_signing_has_one_verdict(site):
     await site.world.clock.advance(100)
     agent = await site.fleet.agent("web-1")
@@ -136,6 +139,7 @@ async def test_a_rotation_without_cross_signing_has_one_verdict(site):
     assert await site.agreed() == {"ChainsDoubtful": "warning"}
 
 
+@pytest.mark.quick(cases=1)
 async def test_a_failing_reload_is_a_failure_until_its_repair(site):
     await site.world.clock.advance(100)
     agent = await site.fleet.agent("web-1")
@@ -204,6 +208,7 @@ async def test_a_server_that_does_not_tell_its_trials_lets_no_script_go_on(site)
     assert await site.agreed() == {"ServerSilent": "pending"}
 
 
+@pytest.mark.slow
 async def test_a_fault_without_an_age_fails_if_every_look_finds_it(site):
     site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, connected=True)
     seen = []
@@ -355,6 +360,7 @@ async def test_a_leader_whose_reads_fail_is_pending_and_then_a_failure():
         assert await after_the_grace(site) == {"LeaderUnreachable": "failure"}
 
 
+@pytest.mark.slow
 async def test_requests_that_fail_between_elections_are_pending_and_then_a_failure():
     async with site_of("n2") as site:
         del site.world.hop.servers["n1"]

@@ -211,6 +211,7 @@ async def test_a_withdrawal_names_a_holder_whose_root_a_restore_has_lost():
         assert f"holders whose leaf proxies will reject: web on {HERE}" in warnings
 
 
+@pytest.mark.slow
 async def test_a_new_process_gets_all_receipts_and_evicted_ones_are_unknown():
     async with two_servers() as world:
         for name in "abc":

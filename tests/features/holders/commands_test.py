@@ -104,6 +104,7 @@ async def test_a_blocked_revocation_is_shown_and_ends_with_0_after_the_repair(fl
         assert (result.count("off-1"), result.count(VANISHED), "Mosquitto" in result) == (1, 1, False)
 
 
+@pytest.mark.slow
 async def test_force_names_the_failing_host_before_the_others_that_it_cuts_off(fleet, run):
     fleet.holders[0].obstacle = "CommandFailed"
     await watch(fleet, {"host": "shop-1"}, force=True)
@@ -113,6 +114,7 @@ async def test_force_names_the_failing_host_before_the_others_that_it_cuts_off(f
     assert result.index("is cut off") < result.index("web-1") < result.index("off-1") < result.index(VANISHED)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("title", ["is behind", "was skipped", "was cut off earlier"])
 async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skipped_or_cut_off(fleet, run, title):
     skips_away = title == "was skipped"

@@ -35,6 +35,7 @@ async def order_without_reporting(agent):
     read(await Holder(agent.world, agent.service, agent.token).renew())
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("way", ["repair", "dismissal"])
 async def test_a_revocation_waits_for_a_holder_that_has_failed_before_the_restart(fleet, web, way):
     await restart(fleet)

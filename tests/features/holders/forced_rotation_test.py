@@ -106,6 +106,7 @@ async def test_confirmations_hide_no_fault_of_the_new_chain(fleet, run, tmp_path
     assert (of_former["IsWarning"], of_active["IsWarning"], "holders" in of_active["Remedy"]) == (True, True, False)
 
 
+@pytest.mark.slow
 async def test_the_chains_never_advise_to_withdraw_the_active_root(fleet, run, tmp_path):
     agent, top = await fleet.agent("web-1"), Company.root(fleet.world.clock.now())
     csr = pem.only(await run("roots csr"), pem.REQUEST_LABELS, "CSR").pem

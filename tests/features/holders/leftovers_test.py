@@ -48,6 +48,7 @@ async def pod_that_reports_after_its_successor(fleet):
     await fleet.stop(former)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     "story", [leaf_from_cert, changed_state_path, returning_name, pod_that_reports_after_its_successor]
 )

@@ -91,6 +91,7 @@ async def test_a_leaf_without_a_receipt_counts_if_it_is_the_latest(fleet):
     assert (await fleet.survey())["HoldersBehind"] == 1
 
 
+@pytest.mark.slow
 async def test_a_sidecar_that_has_ended_stays_gone_after_a_restart(fleet):
     await fleet.agent("web-1")
     token = await fleet.reporting(await fleet.token())
@@ -170,6 +171,7 @@ async def test_a_revocation_that_ends_no_root_keeps_the_open_one(fleet):
     assert ((await fleet.revoke({}))["RootIDs"], await fleet.codes()) == ([], [])
 
 
+@pytest.mark.slow
 async def test_the_backup_of_an_open_revocation_can_end_again(fleet):
     await fleet.agent("web-1")
     await stall_after_the_withdrawal(fleet, web := await fleet.agent("web-2"))

@@ -28,6 +28,7 @@ async def agent_after_a_last_report(fleet, *, shuts_down):
     return former
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
 async def test_an_agent_does_not_end_the_excusal_of_a_single_run(fleet, flags):
     await agent_after_a_last_report(fleet, shuts_down=False)
@@ -50,6 +51,7 @@ async def test_the_next_order_of_a_single_run_ends_its_dismissal(fleet):
     assert names((await fleet.survey())["Blockers"]) == [("host web-1", "Away")]
 
 
+@pytest.mark.slow
 async def test_a_service_is_unverified_if_its_machine_boots_without_it(fleet):
     await agent_after_a_last_report(fleet, shuts_down=True)
 

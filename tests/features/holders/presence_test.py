@@ -30,6 +30,7 @@ async def blockers(fleet):
     return found
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("path", ["/v1/connect/ca/roots?", f"/v1/connect/ca/roots?reporter={'0' * 16}&", f"{LEAF}?"])
 async def test_a_host_is_connected_while_its_query_waits(fleet, path):
     host = await fleet.host("web-1")
@@ -108,6 +109,7 @@ async def test_a_query_alone_ends_an_absence_in_a_kept_survey(fleet):
     assert ((await surveyor.current()).evidence.away, surveyor.edition) == ([], edition + 1)
 
 
+@pytest.mark.slow
 async def test_skip_away_gets_past_all_but_the_failing_holders_which_come_first(fleet):
     off, once, failed, failing = [await fleet.checked(name) for name in ("a-off", "b-once", "y-failed", "z-failing")]
     await once.report(is_last=True)
@@ -134,6 +136,7 @@ async def test_skip_away_gets_past_all_but_the_failing_holders_which_come_first(
     assert (survey["HoldersBehind"], survey["CutOff"]["Total"], survey["Awaited"]) == (3, 3, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["it calls", "a further revocation", "it leaves later"])
 async def test_a_skip_ends(fleet, event):
     web = await fleet.checked("web-1")
@@ -154,6 +157,7 @@ async def test_a_skip_ends(fleet, event):
     )
 
 
+@pytest.mark.slow
 async def test_after_an_election_a_skip_waits_until_the_agents_could_reconnect(fleet):
     await fleet.stop(await fleet.checked("web-1"))
     fleet.world.leader_log.become_leader()
@@ -226,6 +230,7 @@ async def test_a_running_service_fails_at_once_without_its_grant(fleet):
     assert await blockers(fleet) == [("host web-1", "NoGrant")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("still_serves", [True, False])
 async def test_an_older_agent_without_the_grant_blocks_only_if_it_asks_for_the_service(fleet, still_serves):
     web = await fleet.agent("web-1")
@@ -378,6 +383,7 @@ async def test_a_denied_service_is_foreseen(fleet):
     assert await blockers(fleet) == [("host db-1", "Denied")]
 
 
+@pytest.mark.slow
 async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
     record_leaves(fleet.world, "web")
     assert "no record" in (await fleet.survey())["Blockers"]["Unknown"]
@@ -390,6 +396,7 @@ async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
     assert (await fleet.survey())["Holders"] == []
 
 
+@pytest.mark.slow
 async def test_unknown_holders_are_never_skipped_but_can_be_dismissed(fleet):
     record_leaves(fleet.world, "web")
     await fleet.finish("skip-away", host="shop-1")
@@ -402,6 +409,7 @@ async def test_unknown_holders_are_never_skipped_but_can_be_dismissed(fleet):
     assert names((await fleet.status())["Unverified"]) == [("unknown holders", "NoReports")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["skip", "dismissal"])
 @pytest.mark.parametrize("has_called", [False, True])
 async def test_a_restart_of_all_servers_keeps_an_excusal_unless_a_call_has_ended_it(fleet, way, has_called):
@@ -440,6 +448,7 @@ async def test_a_host_with_a_failing_and_a_stopped_agent_cannot_be_skipped(fleet
     assert await blockers(fleet) == [("host web-1", "CommandFailed")]
 
 
+@pytest.mark.slow
 async def test_a_restart_that_waits_for_its_turn_is_no_blocker(fleet):
     web = await fleet.checked("web-1", extra={"DueIn": 600})
     web.obstacle = "RestartDue"

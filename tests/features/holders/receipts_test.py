@@ -40,6 +40,7 @@ async def loop_among_honest_holders(servers, services):
     await put(servers.world, "rotate")
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("level", [2, 3])
 @pytest.mark.parametrize("names", [1, 2000], ids=["one service", "invented names"])
 async def test_a_loop_evicts_only_its_own_receipts(names, level):

@@ -48,7 +48,7 @@ async def test_the_same_run_of_another_host_ends_no_name(fleet):
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_transient", [False, True])
 @pytest.mark.parametrize("letters", ["1", "10", "0"])
 async def test_an_agent_with_former_names_is_named_when_it_falls_silent(fleet, letters, is_transient):
@@ -61,6 +61,7 @@ async def test_an_agent_with_former_names_is_named_when_it_falls_silent(fleet, l
     assert named(await fleet.revoke({"host": "web-1"})) == [("host web-2", "Silent")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_former_name_does_not_hide_the_next_agent_that_takes_it(fleet, restarts):
     await fleet.agent("web-1")
@@ -88,6 +89,7 @@ async def test_a_former_name_stays_ended_after_a_restart_of_the_agent(fleet):
     assert (report["RootIDs"], report["Confirmed"], report["Unable"]) == ([], 1, 0)
 
 
+@pytest.mark.slow
 async def test_after_a_restart_of_all_servers_a_stopped_agent_on_a_former_name_still_counts(fleet):
     await fleet.agent("web-1")
     first = await fleet.agent("web-2")

@@ -58,6 +58,7 @@ async def test_confirmed_holders_need_no_timer(leader):
         assert (seconds, web.accepts(thief.leaf), await fleet.codes()) == (3 * 0.25, False, [])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("confirms", "settle", "waits"), [(False, None, 21), (True, 20, 40), (False, 0, 0)])
 async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confirms, settle, waits):
     await fleet.agent("web-1")
@@ -68,7 +69,7 @@ async def test_written_files_and_an_explicit_settle_get_their_time(fleet, confir
     assert (report["RootIDs"], report["Written"], int(seconds)) == ([], int(not confirms), waits)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("other", ["an older agent", "a stolen token", "a deleted host", "a reader of the cache"])
 async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other):
     await fleet.agent("web-1")
@@ -89,7 +90,7 @@ async def test_a_holder_that_shows_nothing_keeps_the_routine_window(fleet, other
     assert ("Waiting 7 s until services have loaded their new chains." in fleet.told) == bool(report["Unable"])
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", FAILURES)
 @pytest.mark.parametrize("step", ["rotate", "shorten", "withdraw"])
 async def test_a_failing_host_stops_it_at_each_step_until_the_repair(fleet, step, obstacle):
@@ -203,6 +204,7 @@ async def test_a_liar_neither_holds_up_force_nor_chooses_the_advice(fleet, lie):
     assert (await fleet.survey())["Holders"] == []
 
 
+@pytest.mark.slow
 async def test_a_liar_hides_no_other_holder(fleet):
     failing = await fleet.agent("web-2", obstacle="WriteFailed")
     liar = await fleet.reporting(await fleet.token("a"))
@@ -227,6 +229,7 @@ async def test_a_grant_alone_makes_no_holder(fleet):
     assert (await fleet.survey())["Holders"] == []
 
 
+@pytest.mark.slow
 async def test_a_healthy_process_does_not_hide_a_failing_one_of_the_same_name(fleet):
     await fleet.agent("web-1")
     failing = await fleet.reporting(await fleet.token())
@@ -236,6 +239,7 @@ async def test_a_healthy_process_does_not_hide_a_failing_one_of_the_same_name(fl
     assert [reason for _, reason in named(await fleet.revoke({"host": "web-1"}))] == ["CommandFailed"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("successor", ["another process", "an older agent"])
 async def test_the_report_of_a_replaced_process_does_not_block_it(fleet, successor):
     await fleet.agent("web-1")
@@ -344,7 +348,7 @@ async def test_one_request_cannot_skip_the_confirmation_of_the_chains(fleet):
     assert (report["Step"], report["MayWithdraw"], len(fleet.state.roots)) == ("shorten", False, 2)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_stopped", [False, True])
 async def test_the_holders_of_a_backup_are_known_in_a_new_cluster(fleet, is_stopped):
     thief, agent, late = await fleet.agent("web-1"), await fleet.agent("web-2"), await fleet.token("db")
@@ -375,6 +379,7 @@ def test_holders_that_the_ledger_lacks_get_the_fixed_time_although_all_others_re
     assert bool(unseen_holders(census, Evidence(reporting_hosts={"web-2"}), ["old"], ())) == waits
 
 
+@pytest.mark.slow
 async def test_holders_from_after_the_backup_get_the_routine_window(fleet):
     await fleet.agent("web-1")
     await fleet.agent("web-2")
@@ -385,6 +390,7 @@ async def test_holders_from_after_the_backup_get_the_routine_window(fleet):
     assert (report["RootIDs"], report["Confirmed"], 30 <= seconds < 32) == ([], 1, True)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("has_run", [False, True])
 async def test_a_stopped_host_is_named_although_the_backup_lacks_its_leaf(fleet, has_run):
     key, agent = new_key(), await fleet.agent("web-1")
@@ -461,6 +467,7 @@ async def test_a_service_has_moved_only_when_its_program_has(fleet):
     assert (rotation["Moved"], rotation["MovedAt"]) == (1, f"{repaired:%FT%TZ}")
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("obstacle", ["", "CommandFailed"])
 async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
     agent = await fleet.agent("web-1")
@@ -477,7 +484,7 @@ async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
     )
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("evidence", ["a read", "a report"])
 async def test_readers_of_the_bundle_get_their_refresh_hint(fleet, evidence):
     await fleet.agent("web-1")
@@ -491,6 +498,7 @@ async def test_readers_of_the_bundle_get_their_refresh_hint(fleet, evidence):
     assert "bundle_endpoint" in " ".join(report["Warnings"])
 
 
+@pytest.mark.slow
 async def test_a_partner_with_a_file_needs_the_new_root_and_then_the_withdrawal(fleet):
     await fleet.agent("web-1")
     await fleet.agent("web-2")
@@ -509,6 +517,7 @@ async def test_a_partner_with_a_file_needs_the_new_root_and_then_the_withdrawal(
     assert (refusal.status, "name one of: eu.example" in refusal.text, await fleet.codes()) == (400, True, [])
 
 
+@pytest.mark.slow
 async def test_reports_work_at_level_3_once_all_servers_know_them():
     async with fleet_of(dev=False, leader="n2", releases=servers(4, 4, 3)) as fleet:
         agent = await fleet.agent("web-2")
@@ -543,6 +552,7 @@ async def test_size_and_rate_of_reports_are_bounded(fleet):
     assert (await agent.report()).status == 200
 
 
+@pytest.mark.slow
 async def test_made_up_names_lengthen_the_window_only_a_little_and_not_after_the_deletion():
     async with fleet_of(config={"CSRMaxPerSecond": 10}) as fleet:
         thief, receipts = await fleet.token(), fleet.world.node.receipts

@@ -98,6 +98,7 @@ async def test_a_contact_from_the_disk_does_not_count_as_connected(fleet):
     assert (await fleet.presence())["web-1"] == "away"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["restart", "election"])
 async def test_a_machine_that_may_have_booted_meanwhile_gets_time_to_reconnect(fleet, event):
     web = await fleet.checked("web-1")
@@ -117,6 +118,7 @@ async def test_a_machine_that_may_have_booted_meanwhile_gets_time_to_reconnect(f
     assert await fleet.run_for(30) is not None
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("later", ["order", "failure"])
 @pytest.mark.parametrize("excuse", ["shutdown", "dropped service"])
 async def test_a_later_call_in_the_state_wins_over_an_outdated_file(fleet, excuse, later):
@@ -136,6 +138,7 @@ async def test_a_later_call_in_the_state_wins_over_an_outdated_file(fleet, excus
     assert await blockers(fleet) == (["host web-1"], False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_restarted", [False, True])
 async def test_an_agent_that_is_away_before_its_first_report_is_awaited(fleet, has_restarted):
     await fleet.finish(host="shop-1")

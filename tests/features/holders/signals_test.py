@@ -136,6 +136,7 @@ async def test_a_blocking_query_ends_with_a_failure_but_not_with_a_healthy_repor
     assert status_line(read(await asked)).endswith("failing: web on host web-1 (NotLoaded)")
 
 
+@pytest.mark.slow
 async def test_renewals_logins_and_new_hosts_cause_no_census(fleet):
     agent = await fleet.agent("web-1")
     await rotate(fleet)
@@ -170,6 +171,7 @@ async def test_a_stopped_host_causes_a_census_a_minute_and_leaves_with_its_delet
     assert "holders_at_risk" not in await scrape(fleet)
 
 
+@pytest.mark.slow
 async def test_in_a_large_fleet_news_cause_a_census_only_now_and_then(fleet):
     agent = await fleet.agent("web-1")
     for number, leaf in enumerate(record_leaves(fleet.world, *["db"] * 4000)):
@@ -274,6 +276,7 @@ async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
     assert (await scrape(fleet))["holders_at_risk"] == 1
 
 
+@pytest.mark.slow
 async def test_a_liar_fills_no_list_and_hides_no_host(fleet):
     liar = await fleet.reporting(await fleet.token("a"))
     for number in range(150):
@@ -362,6 +365,7 @@ async def test_without_holders_doctor_does_not_say_that_some_cannot_report(run):
     assert "30 s for unknown holders (no reporting holder would remain)" in text
 
 
+@pytest.mark.slow
 async def test_doctor_advises_a_limit_that_makes_a_revocation_fast(fleet, run):
     await run("connect ca update CSRMaxPerSecond=10")
     for number, leaf in enumerate(record_leaves(fleet.world, *["db"] * 2000)):
@@ -405,6 +409,7 @@ async def test_below_the_root_of_a_company_doctor_promises_no_time(fleet, run):
     assert "OK revocation revoke would stop new leaves but keep this root" in await run("connect ca doctor")
 
 
+@pytest.mark.slow
 async def test_status_names_a_revocation_until_the_last_holder_has_confirmed_it(fleet, run):
     await fleet.agent("web-1")
     db = await fleet.agent("db-1", "db")

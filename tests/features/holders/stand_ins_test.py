@@ -82,6 +82,7 @@ async def test_the_dismissal_of_an_agent_without_a_first_report_outlasts_the_wit
     assert (await fleet.presence())["web-1"] == "gone"
 
 
+@pytest.mark.slow
 async def test_the_report_of_another_agent_hides_no_agent_without_a_first_report(fleet):
     web = await fleet.checked("web-1")
     read(await Agent(**vars(web) | {"reporter": "1" * 16}).renew())
@@ -95,6 +96,7 @@ async def test_the_report_of_another_agent_hides_no_agent_without_a_first_report
     assert "host web-1" in dict(names((await fleet.status())["Skipped"]))
 
 
+@pytest.mark.slow
 async def test_an_agent_without_a_first_report_is_still_awaited_when_it_reconnects(fleet):
     web = await fleet.checked("web-1")
     second = Agent(**vars(web) | {"reporter": "1" * 16, "run": "b" * 16})
@@ -108,6 +110,7 @@ async def test_an_agent_without_a_first_report_is_still_awaited_when_it_reconnec
     assert await fleet.run_for(100, step=5) is not None
 
 
+@pytest.mark.slow
 async def test_an_order_alone_replaces_no_agent_that_has_failed(fleet):
     web = await fleet.checked("web-1")
     await web.report(is_last=True, Obstacle="CommandFailed")
@@ -120,6 +123,7 @@ async def test_an_order_alone_replaces_no_agent_that_has_failed(fleet):
     assert await fleet.run_for(100, step=5) is None
 
 
+@pytest.mark.slow
 async def test_the_later_leaf_of_another_agent_ends_no_dismissal(fleet):
     web = await fleet.checked("web-1")
     read(await Agent(**vars(web) | {"reporter": "1" * 16}).renew())
@@ -144,6 +148,7 @@ async def test_a_later_order_wins_over_a_shutdown_that_has_the_time_of_a_wrong_c
     assert await blockers(fleet) == (["host web-1"], False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_records", [True, False])
 async def test_an_order_that_only_the_ledger_shows_replaces_no_agent_that_has_failed(fleet, has_records):
     web = await fleet.checked("web-1")
@@ -161,6 +166,7 @@ async def test_an_order_that_only_the_ledger_shows_replaces_no_agent_that_has_fa
     assert await fleet.run_for(100, step=5) is not None
 
 
+@pytest.mark.slow
 async def test_a_connected_agent_can_drop_a_service_after_a_wrong_clock_and_a_lost_order(fleet):
     record_a_day_ahead(fleet)
     web = await fleet.checked("web-1")

@@ -130,6 +130,7 @@ async def test_a_stored_proof_from_the_future_does_not_count_and_allows_no_repla
     assert [each.status for each in answers] == [403, 403, 200, 403]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("at_creation", "afterwards"), [(YEAR, -YEAR), (7200, -7200), (0, -YEAR)])
 async def test_tokens_keep_their_lifetime_when_the_clock_goes_back(
     world: World, at_creation: int, afterwards: int
@@ -247,6 +248,7 @@ async def test_an_invalid_join_token_is_refused(document: object, text: str) -> 
     assert (answered.status, answered.text[: len(text)]) == (400, text)
 
 
+@pytest.mark.slow
 async def test_a_list_that_takes_several_steps_is_whole_and_sorted(world: World) -> None:
     names = [f"{number:04}" for number in range(1001)]
     for name in names:

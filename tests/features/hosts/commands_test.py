@@ -97,6 +97,7 @@ async def test_a_host_of_a_group_knows_its_own_id_and_the_servers_know_when_it_j
     assert successors(world.log.state.acl)[first].startswith(joining.host_id(machine.state))
 
 
+@pytest.mark.slow
 async def test_silent_hosts_are_counted_and_deleted_together(world, run):
     await with_two_hosts(world)
     await made(world, "web", HostName="new", TTL="24h")

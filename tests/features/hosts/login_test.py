@@ -72,6 +72,7 @@ async def test_a_clone_that_joins_changes_nothing_for_the_original(machine):
     assert [each.stat().st_mode & 0o777 for each in (keys, *keys.iterdir())] == [0o700, 0o600]
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("gives_reasons", [True, False])
 @pytest.mark.parametrize("faults", [["answer lost"], ["sent twice"], ["request lost"] * 6 + ["answer lost"]])
 async def test_a_join_outlasts_losses_and_restarts(machine, faults, gives_reasons):
@@ -133,6 +134,7 @@ async def test_a_join_token_that_only_looked_expired_is_tried_again(machine):
     assert await machine.service() == "db"
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("gives_reasons", [True, False])
 @pytest.mark.parametrize("ahead", [-590, -90, 90, YEAR])
 async def test_a_proof_takes_the_time_only_from_a_verified_server(machine, ahead, gives_reasons):

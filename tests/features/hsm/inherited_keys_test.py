@@ -71,6 +71,7 @@ async def cleanups(lab):
     return (await lab.node.execute(Caller(), ReadCleanups())).cleanups
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("way", ["a new cluster", "an empty running cluster", "a newer backup into the copy"])
 async def test_a_copy_destroys_its_own_keys_and_lists_those_of_the_original(way):
     token = MemoryToken()
@@ -116,6 +117,7 @@ async def test_a_copy_does_not_finish_a_cleanup_of_the_original():
         assert stolen not in await original.keys_after()
 
 
+@pytest.mark.slow
 async def test_a_restore_of_an_own_backup_changes_no_owner():
     token = MemoryToken()
     async with cluster(token) as original, cluster(token, begun_from(original.node.state), seed=2) as copy:
@@ -193,6 +195,7 @@ async def test_the_latest_intermediate_is_inherited_after_an_upgrade_and_after_a
     assert found == [False, True, True]
 
 
+@pytest.mark.slow
 async def test_two_copies_and_the_original_keep_their_intermediates_in_one_vault():
     clock, token = ManualClock(), MemoryToken()
     vault = FakeVault(clock)
@@ -235,6 +238,7 @@ async def backed_up(directory, log):
         yield lambda request: built.node.leader.execute(Caller(), request), clock, module.token
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("level", [3, HIGHEST_LEVEL])
 async def test_a_key_stays_until_a_backup_names_its_successor(tmp_path, level):
     directory, log = tmp_path / "backups", log_with(CAState(raised_to=level))

@@ -101,6 +101,7 @@ async def test_a_change_of_the_provider_keeps_the_shared_settings_and_drops_the_
     assert (builtin.given.items() >= shared.items(), await builtin.signs()) == (True, 4)
 
 
+@pytest.mark.slow
 async def test_a_former_root_keeps_its_key_for_undo_until_it_is_removed(lab):
     first = lab.label
     await lab.node.change(RotateRoot())
@@ -370,6 +371,7 @@ async def test_a_restore_destroys_no_key_so_that_a_later_backup_works(lab):
     assert (lab.label, await lab.signs() > 0) == (second, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restores", [1, 2])
 async def test_a_backup_whose_key_is_destroyed_leaves_the_present_ca(lab, restores):
     backup = lab.node.state
@@ -383,6 +385,7 @@ async def test_a_backup_whose_key_is_destroyed_leaves_the_present_ca(lab, restor
     assert (lab.label, await lab.keys_after(), await lab.signs()) == (present, {present}, 1)
 
 
+@pytest.mark.slow
 async def test_a_restore_brings_back_no_destroyed_key_of_a_former_root_or_a_csr(lab, company):
     await lab.node.change(RotateRoot())
     await lab.csr()
@@ -396,7 +399,7 @@ async def test_a_restore_brings_back_no_destroyed_key_of_a_former_root_or_a_csr(
     assert list(keys_in_use(lab.node.state)) == [kept]
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_dry_run_agrees_with_the_change(builtin, seed):
     chance, lab = random.Random(seed), builtin

@@ -95,6 +95,7 @@ async def test_they_need_the_cluster_level(net):
         assert "needs cluster level 3" in (await put(us.world, path, document)).text
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize(
     ("path", "document", "text"),
     [
@@ -209,6 +210,7 @@ async def test_rotations_go_on_after_a_clock_was_years_ahead(net, us):
     assert earlier.isdisjoint(await published(us))
 
 
+@pytest.mark.slow
 async def test_revoking_all_replaces_the_keys_and_no_restore_brings_one_back(net, us):
     backup, stolen = await us.backup(), await published(us)
 

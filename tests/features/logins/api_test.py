@@ -82,7 +82,7 @@ async def test_a_retry_gets_the_first_token_also_after_the_jwt_has_expired(world
         await world.node.leader.execute(replace(caller, request_id="r2"), second)
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("ended", ["logout", "method deleted", "token deleted", "expired"])
 async def test_nothing_is_answered_to_a_token_that_has_ended(world: World, ended: str) -> None:
     token = await token_of(world)
@@ -182,6 +182,7 @@ async def test_only_an_allowed_algorithm_counts() -> None:
     assert [each.status for each in answers] == [403, 200]
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize("member", ["JWTValidationPubKeys", "JWKSCACert"])
 @pytest.mark.parametrize(
     "shape", ["{key}{public}", "{public}{key}", "{public}# {commented}", "{cut}\n{public}", "{public}{headless}"]

@@ -88,6 +88,7 @@ async def test_a_demand_for_a_client_certificate_is_named(write, tmp_path, versi
     assert ("JWKSCACert" in unknown_ca, "client certificate" in unknown_ca) == (True, False)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("order", [("cloud", "other"), ("other", "cloud")])
 @pytest.mark.parametrize(
     ("other", "is_open"),

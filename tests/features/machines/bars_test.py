@@ -168,6 +168,7 @@ async def test_only_a_management_token_readmits(world):
     assert [refused.status, (await delete(world, "bar/unknown")).status, await ways_in(world)] == [403, 404, [403] * 3]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("saved", ["before the method", "before the join", "after the join"])
 async def test_no_restore_lets_a_revoked_machine_in(fleet, world, saved):
     read(await put_method(world, MachineClaim=None))
@@ -256,6 +257,7 @@ async def test_machines_whose_ids_differ_only_in_case_are_two_machines(world):
 # The subject of a login
 
 
+@pytest.mark.slow
 async def test_a_barred_subject_gets_a_further_revocation_only_after_a_further_deletion(fleet, world):
     query = {"accessor-id": read(await log_in(world, jwt_of(world), "logins"))["AccessorID"], "bar": "true"}
     await fleet.revoke(query)
@@ -270,6 +272,7 @@ async def test_a_barred_subject_gets_a_further_revocation_only_after_a_further_d
     assert not await fleet.accepts(stolen)
 
 
+@pytest.mark.slow
 async def test_the_revocation_of_a_login_says_that_its_subject_returns_and_how_to_bar_it(fleet, world):
     stolen = read(await log_in(world, jwt_of(world), "logins"))["AccessorID"]
 
@@ -288,6 +291,7 @@ async def test_the_revocation_of_a_login_says_that_its_subject_returns_and_how_t
     assert await ways_in(world, sub="system:db") == [200] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("subject", "name"), [("bob", ""), ("bob at home", ""), ("bob on call", "pod-1")])
 async def test_a_revocation_waits_for_the_holders_of_a_subject_until_it_is_barred(fleet, world, subject, name):
     tokens = [read(await log_in(world, jwt_of(world, sub=each), "logins")) for each in (subject, f"{subject} 2")]
@@ -304,6 +308,7 @@ async def test_a_revocation_waits_for_the_holders_of_a_subject_until_it_is_barre
     assert awaited(await fleet.revoke({"accessor-id": thief.id, "bar": "true"})) == {True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["-bar", "-bar -dry-run", "barred add"])
 async def test_a_revocation_names_the_barred_logins_that_it_does_not_wait_for(fleet, world, how):
     stolen, honest = [read(await log_in(world, jwt_of(world, each), "logins")) for each in ("vm-1", "vm-2")]
@@ -319,6 +324,7 @@ async def test_a_revocation_names_the_barred_logins_that_it_does_not_wait_for(fl
     assert (report["HoldersBehind"], named) == (0, ["logins/system:web"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bar", ["another claim", "another issuer", "ended"])
 async def test_a_revocation_waits_for_a_login_whose_value_is_in_a_bar_that_does_not_refuse_it(fleet, world, bar):
     await set_up(world, "other", BoundIssuer="https://other.test", MachineClaim=None)

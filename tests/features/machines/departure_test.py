@@ -82,6 +82,7 @@ async def test_after_a_shutdown_a_new_key_needs_the_consent_of_an_operator(fleet
     read(await join(world, jwt_of(world)))
 
 
+@pytest.mark.slow
 async def test_a_machine_that_starts_again_is_a_holder_again(fleet):
     _, (key, restarted) = [await machine(fleet, each) for each in ("thief", "restarted")]
     await shut_down(fleet, restarted)
@@ -103,6 +104,7 @@ async def test_a_thief_cannot_hide_by_leaving_and_a_copied_jwt_cannot_take_the_p
     assert not await fleet.accepts(thief.chain)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ttl", "hours"), [("72h", 72), ("1h", 24)])
 async def test_the_host_ends_after_its_leaves_and_jwts_and_the_machine_can_then_join_again(fleet, ttl, hours):
     world = fleet.world

@@ -18,7 +18,7 @@ def works(scene, pod, verifier=None):
     return not by_both(from_pem(pod.chain), from_pem((verifier or pod).roots), scene.loop.wall)
 
 
-@pytest.mark.quick(cases=3)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_pod_gets_its_leaf_with_each_key_type_and_lifetime(release):
     def story(scene):
@@ -31,7 +31,7 @@ def test_a_pod_gets_its_leaf_with_each_key_type_and_lifetime(release):
     play(story, release=release)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_all_objects_fit_the_published_schemas(release):
     samples = []
@@ -112,6 +112,7 @@ async def test_the_key_of_another_request_with_the_same_name_is_not_used():
         assert (await Kubernetes(OlderVersion()).in_older_version(request, "v1") is None) == (uid == "deleted")
 
 
+@pytest.mark.slow
 def test_only_a_request_that_can_never_succeed_is_denied():
     def story(scene):
         pods = [
@@ -195,7 +196,7 @@ def servers_ahead(scene, seconds=3600):
     set_clocks(0)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -224,6 +225,7 @@ def test_a_request_stays_open_with_one_event_until_the_cause_ends(fault):
     play(story)
 
 
+@pytest.mark.slow
 def test_a_short_wait_gives_no_event():
     def story(scene):
         steps = no_quorum(scene)
@@ -253,6 +255,7 @@ def test_a_problem_ends_with_its_request_while_a_pod_without_a_rule_waits():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_pod_gets_a_leaf_of_servers_whose_clocks_are_ahead_only_when_it_is_valid():
     def story(scene):
         next(servers_ahead(scene, 200))
@@ -265,7 +268,7 @@ def test_a_pod_gets_a_leaf_of_servers_whose_clocks_are_ahead_only_when_it_is_val
     play(story)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("release", "is_denied"), [(34, True), (35, False)])
 def test_a_refused_pod_is_denied_only_before_it_would_crash_the_kubelet(release, is_denied):
     def story(scene):
@@ -283,7 +286,7 @@ def test_a_refused_pod_is_denied_only_before_it_would_crash_the_kubelet(release,
     play(story, release=release)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [no_quorum, signing_limit, status_refused(503)])
 def test_no_pod_is_denied_in_an_outage_even_if_the_kubelet_crashes(fault):
     def story(scene):
@@ -315,6 +318,7 @@ def test_two_signers_share_a_burst_and_report_the_leaves_that_pods_got():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_leaf_whose_answer_was_lost_counts_once():
     def story(scene):
         for each in scene.signers:
@@ -328,6 +332,7 @@ def test_a_leaf_whose_answer_was_lost_counts_once():
     play(story)
 
 
+@pytest.mark.slow
 def test_pods_stop_being_holders_when_they_are_gone_or_have_ended():
     def story(scene):
         deleted, ended, *others = [scene.running() for _ in range(7)]

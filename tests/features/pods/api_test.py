@@ -47,6 +47,7 @@ async def later(fleet, seconds):
     await fleet.world.clock.advance(0)
 
 
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 @pytest.mark.parametrize("kind", ["csr", "ec", "rsa"])
 async def test_a_leaf_has_the_key_of_the_pod_and_its_lifetime(kind, leader):
@@ -99,6 +100,7 @@ async def test_a_revoked_key_gets_no_leaf(fleet):
     assert "may be stolen" in read(await ask(fleet, wanted))[0]["Error"]
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     "members",
     [
@@ -207,6 +209,7 @@ async def test_a_pod_with_two_leaves_is_behind_until_it_has_two_new_ones(fleet):
         assert len(await behind(fleet)) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_delivered", [True, False])
 async def test_a_short_leaf_of_a_pod_does_not_hide_its_long_one(fleet, is_delivered):
     for ttl in ("24h", "1h"):
@@ -281,6 +284,7 @@ async def test_a_lifetime_that_kubernetes_refuses_costs_no_leaf(fleet):
     assert ("less than an hour" in result["Error"], fleet.state.active_root.live_leaves) == (True, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["made up", "one"])
 async def test_a_revocation_neither_waits_for_the_pods_of_the_thief_nor_restarts_them(fleet, cluster):
     thief, signer = await fleet.token("db"), await secret_of(fleet.world, 'service "web" { policy = "write" }')
@@ -442,6 +446,7 @@ async def test_a_revocation_waits_until_the_operator_has_restarted_the_pods(flee
     assert any("pods accept the stolen leaves for up to 100 s" in each for each in report["Warnings"])
 
 
+@pytest.mark.slow
 async def test_a_revocation_names_the_workloads_once_their_signer_has_a_new_token(fleet):
     stolen, other = await fleet.token(), await fleet.token()
     await sign(fleet, pod(), token=stolen.token)
@@ -457,6 +462,7 @@ async def test_a_revocation_names_the_workloads_once_their_signer_has_a_new_toke
     assert sum(RESTART in each for each in fleet.told) == 1
 
 
+@pytest.mark.slow
 async def test_force_does_not_wait_for_pods_and_names_them(fleet):
     await fleet.host("thief")
     await sign(fleet, pod())

@@ -70,6 +70,7 @@ async def test_the_token_that_decides_the_time_is_named_however_many_workloads_t
         assert "and 11 more" in effects
 
 
+@pytest.mark.slow
 async def test_a_token_cannot_leave_its_pods_to_the_real_signer_by_making_up_clusters():
     async with fleet_of() as fleet:
         liar = await fleet.token("db")

@@ -54,6 +54,7 @@ def test_a_leaf_from_before_a_long_outage_is_not_sent():
     play(story)
 
 
+@pytest.mark.slow
 def test_each_pod_that_is_held_back_learns_why_and_costs_no_leaf():
     def story(scene):
         scene.running()

@@ -43,7 +43,7 @@ def test_a_cross_signed_leaf_is_not_held_back():
     play(story)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("change", [changes.rotate_without_cross_signing, lambda scene: scene.operator.distrust()])
 def test_a_leaf_is_held_back_until_running_pods_have_its_root(change, restarts):
@@ -63,7 +63,7 @@ def test_a_leaf_is_held_back_until_running_pods_have_its_root(change, restarts):
     play(story)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("restore", [changes.restore, changes.restore_into_new_cluster])
 def test_a_root_that_a_restore_has_lost_stays_until_pods_have_renewed(restore):
     def story(scene):
@@ -85,6 +85,7 @@ def test_a_root_that_a_restore_has_lost_stays_until_pods_have_renewed(restore):
     play(story)
 
 
+@pytest.mark.slow
 def test_a_leaf_is_held_back_also_by_a_signer_whose_time_is_a_second_behind():
     def story(scene):
         changes.rotate_without_cross_signing(scene)
@@ -101,6 +102,7 @@ def test_a_leaf_is_held_back_also_by_a_signer_whose_time_is_a_second_behind():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_server_with_a_wrong_clock_does_not_end_the_wait_for_a_root():
     def story(scene):
         changes.rotate_without_cross_signing(scene)
@@ -145,6 +147,7 @@ def test_a_lost_root_stays_longer_while_pods_cannot_renew(outage):
     play(story)
 
 
+@pytest.mark.slow
 def test_a_stale_signer_does_not_bring_a_withdrawn_root_back():
     def story(scene):
         stale, other = scene.signers
@@ -163,6 +166,7 @@ def test_a_stale_signer_does_not_bring_a_withdrawn_root_back():
     play(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_deleted", [True, False])
 def test_running_signers_remember_a_withdrawal_that_bundle_and_servers_have_lost(is_deleted):
     def story(scene):
@@ -179,6 +183,7 @@ def test_running_signers_remember_a_withdrawal_that_bundle_and_servers_have_lost
     play(story)
 
 
+@pytest.mark.slow
 def test_an_older_bundle_loses_its_withdrawn_root_again():
     def story(scene):
         (older,) = scene.api.bundles.values()
@@ -192,6 +197,7 @@ def test_an_older_bundle_loses_its_withdrawn_root_again():
     play(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", ["deleted", "a further root", "only another root", "no annotation"])
 def test_a_changed_bundle_is_repaired_within_half_a_minute(edit):
     def story(scene):
@@ -212,6 +218,7 @@ def test_a_changed_bundle_is_repaired_within_half_a_minute(edit):
     play(story)
 
 
+@pytest.mark.slow
 def test_signers_refuse_another_ca_also_after_a_restart():
     def story(scene):
         roots, steps = scene.bundle, faults.foreign_servers(scene)

@@ -44,6 +44,7 @@ def test_a_service_block_comes_before_the_prefix_and_owns_its_name(tmp_path):
 NAMES = st.sampled_from(["a", "b", "a-b", "b-a", "a-b-a"])
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(NAMES, st.sampled_from(["", "a-", "b-", "a-b-", "b-a-", "a"]), max_size=3),
     st.dictionaries(NAMES, st.tuples(NAMES, NAMES), max_size=2),

@@ -22,6 +22,7 @@ def test_a_signer_stays_ready_from_one_watch_to_the_next():
     play(story)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value", "notice"), [("refusals", {"WATCH": 504}, 1), ("is_silent", True, 76), ("is_cut", True, 76)]
 )
@@ -43,6 +44,7 @@ def test_a_signer_is_not_ready_while_its_watch_fails(name, value, notice):
     play(story)
 
 
+@pytest.mark.slow
 def test_a_new_signer_is_not_ready_with_a_silent_watch():
     def story(scene):
         for each in scene.signers:

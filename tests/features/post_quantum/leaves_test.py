@@ -88,6 +88,7 @@ async def test_an_mldsa_csr_needs_the_key_type_of_its_service_and_a_classical_on
     assert [await status(each) for each in (65, 44, 0)] == [200, 400, 200]
 
 
+@pytest.mark.slow
 async def test_the_setting_and_the_grant_choose_the_keys_of_cached_leaves(fleet):
     await to_mldsa(fleet)
     assert await cached(fleet) == P256
@@ -106,6 +107,7 @@ async def test_the_setting_and_the_grant_choose_the_keys_of_cached_leaves(fleet)
     ] == [("db", "ec")]
 
 
+@pytest.mark.slow
 async def test_the_setting_alone_changes_cached_leaves_and_the_revision_in_both_directions(fleet):
     await to_mldsa(fleet)
     seen = []

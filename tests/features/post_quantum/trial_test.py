@@ -54,6 +54,7 @@ async def test_a_mesh_that_accepts_gets_the_new_root_and_old_holders_accept_new_
     assert not fleet.state.trial
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("verdict", ["Refuses", "NotOffered", "OldLibrary"])
 @pytest.mark.parametrize("query", ["", "allow-unchecked&force=true", "allow-refusal=web"])
 async def test_a_refusal_names_the_service_and_changes_nothing(fleet, verdict, query):
@@ -118,6 +119,7 @@ async def from_an_earlier_trial(fleet):
     agent.is_running = False
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("prepare", "verdict", "reason"),
     [
@@ -174,6 +176,7 @@ async def test_a_dry_run_makes_the_trial_and_foresees_the_size_of_the_chain(flee
     assert done["Rotation"]["ChainBytes"] == pytest.approx(size, abs=100)
 
 
+@pytest.mark.slow
 async def test_only_a_new_algorithm_needs_a_trial(fleet):
     await fleet.agent("web-1")
     await to_mldsa(fleet)
@@ -374,6 +377,7 @@ async def test_the_late_end_of_a_former_trial_leaves_the_present_one_open(fleet)
     assert apply(state, SetTrial(2, "former", is_open=False))[0].trial == "present"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["n1", "n2"], ids=["at the leader", "through a follower"])
 async def test_a_client_that_leaves_during_the_trial_cancels_the_change(node):
     validity = datetime(2020, 1, 1, tzinfo=UTC), datetime(2040, 1, 1, tzinfo=UTC)  # with it, all servers run

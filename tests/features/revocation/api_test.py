@@ -68,6 +68,7 @@ async def test_chains_are_shortened_some_seconds_before_the_root_goes(fleet):
     assert fleet.told[-2].startswith("Waiting 7 s")
 
 
+@pytest.mark.slow
 async def test_a_revocation_has_the_warnings_of_its_rotation(fleet):
     first = fleet.state.active_root.id
     for _ in range(8):  # after a further rotation, chains have no room for the first root
@@ -79,6 +80,7 @@ async def test_a_revocation_has_the_warnings_of_its_rotation(fleet):
     assert f"none for these roots: {first}" in " ".join(report["Warnings"])
 
 
+@pytest.mark.slow
 async def test_leaves_under_former_roots_end_too(fleet):
     first = await fleet.host("web-1")
     old = first.chain
@@ -128,6 +130,7 @@ async def test_a_holder_that_moves_late_is_waited_for(fleet):
     assert "Waiting 7 s until services have loaded the new root." in fleet.told
 
 
+@pytest.mark.slow
 async def test_unknown_holders_need_force():
     async with fleet_of(dev=False, releases=dict.fromkeys(("n1", "n2", "n3"), Release("0.3.0", 3))) as fleet:
         await fleet.host("web-1")
@@ -139,6 +142,7 @@ async def test_unknown_holders_need_force():
         assert (await fleet.revoke({}, force=True))["RootIDs"] == []
 
 
+@pytest.mark.slow
 async def test_force_does_not_wait_again_for_the_unknown_readers_of_a_cache(fleet):
     await fleet.host("web-1")
     read(await get(fleet.world, "/v1/agent/connect/ca/leaf/db"))
@@ -220,6 +224,7 @@ async def test_deleting_needs_the_permission_for_it(fleet):
     assert [(await fleet.ask(each, operator)).status for each in queries] == [403, 403, 200]
 
 
+@pytest.mark.slow
 async def test_a_repeated_command_continues_and_spares_a_new_host_of_that_name(fleet):
     thief = await fleet.host("web-1")
     read(await fleet.ask({"host": "web-1"}))
@@ -248,6 +253,7 @@ async def test_two_callers_cause_one_rotation(fleet):
     assert ([each.status for each in answers], count(fleet, ActivateRoot)) == ([200, 200], 2)
 
 
+@pytest.mark.slow
 async def test_the_next_leader_completes_the_rotation_once():
     async with fleet_of(dev=False, node="n2") as fleet:
         thief, old = await fleet.host("web-1"), fleet.world.leader_log
@@ -288,6 +294,7 @@ async def test_a_jump_of_the_clock_neither_blocks_it_nor_cuts_a_holder_off(fleet
     assert [await fleet.accepts(each.chain) for each in (thief, honest)] == [False, True]
 
 
+@pytest.mark.slow
 async def test_a_second_theft_joins_the_unfinished_revocation(fleet):
     first, second, honest = [await fleet.host(name) for name in ("web-1", "web-2", "web-3")]
 
@@ -339,6 +346,7 @@ async def test_a_copied_key_gets_no_further_leaf_even_after_a_restore(fleet):
     assert [(await holder.renew(each)).status for each in (key, None)] == [400, 200]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("flag", "status"), [("accessor-id", 403), ("service", 400)])
 async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_new_root(fleet, flag, status):
     thief, honest, log = await fleet.token(), await fleet.token("db"), fleet.world.leader_log
@@ -355,6 +363,7 @@ async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_n
     assert (await fleet.revoke({"service": "db"}))["RootIDs"] == []  # the dropped leaf has no unknown holder
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("is_finished", [False, True])
 async def test_no_restore_brings_a_stolen_token_back(fleet, is_finished):
     thief = await fleet.token()
@@ -370,6 +379,7 @@ async def test_no_restore_brings_a_stolen_token_back(fleet, is_finished):
     assert not await fleet.accepts(thief.chain)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_a_root_of_a_company_is_never_barred(fleet, has_left):
     thief = await fleet.host("web-1")
@@ -389,6 +399,7 @@ async def test_a_root_of_a_company_is_never_barred(fleet, has_left):
     assert [await fleet.accepts(earlier), (await thief.renew()).status, await fleet.codes()] == [False, 403, []]
 
 
+@pytest.mark.slow
 async def test_all_roots_include_that_of_a_company_only_with_a_flag(fleet):
     company = await go_below_a_company(fleet)
     holder = await fleet.host("web-1")
@@ -412,6 +423,7 @@ async def test_a_cluster_below_the_level_says_how_to_reach_it():
         assert (answer.status, "upgrade finish" in answer.text, len(fleet.state.roots)) == (409, True, 1)
 
 
+@pytest.mark.slow
 async def test_a_revocation_does_not_wait_for_a_host_that_has_lost_the_service(fleet):
     await fleet.host("web-1")
     read(await put(fleet.world, "/v1/acl/host/web-1", {"Services": ["db"]}))
@@ -482,7 +494,7 @@ async def test_roots_stay_compromised_when_a_host_joins_their_interrupted_revoca
     assert barred_roots(fleet.state)[state.active_root.id].distrusted
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["web-1", "web-2", ""], ids=["its namesake", "another host", "a token"])
 async def test_a_finished_revocation_begins_again_after_a_further_deletion(fleet, name):
     await fleet.host("web-1")

@@ -1,5 +1,6 @@
 """A command that gives up changes no root, and claims no end that has not come."""
 
+import pytest
 import pytest_asyncio
 
 from caserver.common.environment import epoch_seconds
@@ -41,6 +42,7 @@ async def test_with_a_wrong_clock_a_command_may_give_up_but_not_continue(fleet):
     assert [(await fleet.ask(query)).status for query in (BLOCKED, {"finish": "true"})] == [200, 409]
 
 
+@pytest.mark.slow
 async def test_giving_up_does_not_end_a_revocation_by_a_wrong_clock(fleet):
     db = await fleet.checked("db-1", "db")
     await fleet.finish("skip-away", service="web", settle="0s")

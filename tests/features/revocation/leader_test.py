@@ -62,6 +62,7 @@ async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and
     assert ((await fleet.status())["Fault"], fleet.web.accepts(fleet.thief.leaf)) == ("", False)
 
 
+@pytest.mark.slow
 async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_leader(fleet):
     await fleet.finish(host="shop-1", settle="100s")
     await fleet.run_for(2)
@@ -77,6 +78,7 @@ async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_l
     assert await fleet.run_for(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("settings", "reason", "seconds"),
     [
@@ -133,6 +135,7 @@ async def test_an_undo_warns_that_the_revocation_goes_on(fleet):
     assert "revocation" in str(read(await put(fleet.world, "/v1/connect/ca/undo?plan"))["Warnings"])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("steps", [1, 2], ids=["before the withdrawal", "after it"])
 async def test_a_holder_with_a_new_leaf_and_the_withdrawn_root_stays_at_risk_after_a_restart(fleet, steps):
     await fleet.finish(host="shop-1", settle="0s")
@@ -150,6 +153,7 @@ async def test_a_holder_with_a_new_leaf_and_the_withdrawn_root_stays_at_risk_aft
     assert names(survey["Blockers"]) == [("host web-1", "Away")]
 
 
+@pytest.mark.slow
 async def test_force_is_not_stored(fleet):
     await fleet.checked("db-1", "db")
     fleet.web.obstacle = "CommandFailed"
@@ -163,6 +167,7 @@ async def test_force_is_not_stored(fleet):
     assert (report["Step"], names(report["Blockers"])) == ("shorten", [("host web-1", "CommandFailed")])
 
 
+@pytest.mark.slow
 async def test_a_delivery_counts_until_the_bundle_changes(fleet):
     await add_file_partner(fleet)
     first = await fleet.finish(host="shop-1", delivered="eu.example", settle="0s")
@@ -233,6 +238,7 @@ async def test_the_audit_names_each_decision(fleet):
     assert all(words in text for words in ("revoked host", "put the revocation on hold", "dismissed host web-1"))
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     "query",
     [

@@ -150,6 +150,7 @@ async def test_the_way_through_another_trust_domain_brings_no_root_back(world, r
     assert (refused.status, stolen in refused.text) == (400, True)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("members", [("PrivateKey", "RootCert"), ("PrivateKey",)], ids="+".join)
 @pytest.mark.parametrize("step", ["distrust", "rotate"])
 async def test_a_repeated_configuration_does_not_bring_a_withdrawn_root_back(world, members, step):

@@ -36,6 +36,7 @@ async def finish_after_the_command(fleet, query):
     await fleet.stop(blocker)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("query", [SERVICE, {"all": "true"}, {"host": "shop-1"}], ids=["service", "all", "host"])
 async def test_only_the_first_repetition_gets_the_result(fleet, query):
     await finish_after_the_command(fleet, query)
@@ -49,6 +50,7 @@ async def test_only_the_first_repetition_gets_the_result(fleet, query):
     assert (await fleet.finish(**query))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_a_retry_of_the_repetition_begins_nothing(fleet):
     await finish_after_the_command(fleet, SERVICE)
 
@@ -79,6 +81,7 @@ async def rotate(fleet):
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", [see_the_result, wait_too_long, delete_a_token, restore_a_backup, rotate])
 async def test_the_same_command_begins_a_revocation_after(fleet, event):
     await finish_after_the_command(fleet, SERVICE)
@@ -88,6 +91,7 @@ async def test_the_same_command_begins_a_revocation_after(fleet, event):
     assert (await fleet.finish(**SERVICE))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_a_deletion_does_not_turn_the_repetition_against_a_replacement(fleet):
     await finish_after_the_command(fleet, {"host": "shop-1"})
     await fleet.checked("shop-1", "shop")
@@ -96,6 +100,7 @@ async def test_a_deletion_does_not_turn_the_repetition_against_a_replacement(fle
     assert (await fleet.finish(host="shop-1"))["IsRepetition"]
 
 
+@pytest.mark.slow
 async def test_a_slow_repair_keeps_the_result_for_the_repetition(fleet):
     assert (await watch(fleet, SERVICE))["RootIDs"]
     fleet.world.clock.jump(2 * EXPECTED_FOR)
@@ -123,12 +128,14 @@ async def test_the_result_of_manual_steps_says_so_too(fleet):
     assert (await fleet.revoke(SERVICE, force=True))["IsRepetition"]
 
 
+@pytest.mark.slow
 async def test_a_released_request_begins_a_revocation(fleet):
     await finish_after_the_command(fleet, SERVICE)
 
     assert read(await fleet.ask(SERVICE))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_a_root_from_before_a_new_secret_is_revoked_again(fleet):
     await finish_after_the_command(fleet, {"all": "true"})
     now = epoch_seconds(fleet.world.clock)
@@ -137,6 +144,7 @@ async def test_a_root_from_before_a_new_secret_is_revoked_again(fleet):
     assert [is_repetition(state, Stolen("all"), now) for state in (fleet.state, resealed)] == [True, False]
 
 
+@pytest.mark.slow
 async def test_only_the_last_name_of_a_revocation_is_expected(fleet):
     await fleet.finish("all")
     await finish_after_the_command(fleet, SERVICE)
@@ -144,12 +152,14 @@ async def test_only_the_last_name_of_a_revocation_is_expected(fleet):
     assert (await fleet.finish("all"))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_another_name_begins_a_revocation(fleet):
     await finish_after_the_command(fleet, SERVICE)
 
     assert (await fleet.finish(service="db"))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_no_repetition_is_expected_after_a_command_has_seen_the_end(fleet):
     assert (await watch(fleet, SERVICE))["RootIDs"]
     assert not (await watch(fleet, {"skip-away": "true"}))["RootIDs"]

@@ -7,6 +7,8 @@ import subprocess
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from caserver.client import Identity
 from caserver.client.state_file import read_state
 from caserver.pki.certificates import describe
@@ -74,6 +76,7 @@ async def test_a_client_that_saw_the_withdrawal_accepts_new_leaves_and_no_forged
             assert "certificate has expired" in verdict(tmp_path, roots, thief.pem, stolen.pem + new, world.clock.now())
 
 
+@pytest.mark.slow
 async def test_no_revocation_bars_a_root_that_has_returned_from_an_earlier_one():
     async with fleet_of() as fleet:
         world = fleet.world

@@ -48,6 +48,7 @@ def test_neither_form_is_taken_for_the_other(service):
         opened([line], None)
 
 
+@pytest.mark.quick(cases=12)
 @pytest.mark.parametrize(
     ("verb", "does", "says"),
     [

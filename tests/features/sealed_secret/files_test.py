@@ -150,6 +150,7 @@ def test_incomplete_settings_are_refused(out, name, edit, says):
         load(out / "ca1/agent.hcl")
 
 
+@pytest.mark.slow
 def test_a_folder_moves_to_sealed_and_back(plain, service, capsys):
     secret, former = (plain / "ca1/cluster_secret").read_text().strip(), keygen()
     (plain / "former.secrets").write_text(f"{secret}\n{former}\n")
@@ -180,6 +181,7 @@ def test_no_file_is_replaced_unless_all_open_again(plain, service, capsys, does)
     assert files_in(plain) == before
 
 
+@pytest.mark.slow
 def test_a_disk_that_takes_only_a_part_leaves_the_former_file(plain):
     def limit():
         signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
@@ -303,6 +305,7 @@ def test_json_names_files_and_keys(plain, capsys):
     assert tuple(found["Keys"]) == known_keyring(load(plain / "ca1/agent.hcl")).key_ids
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
 def test_a_signal_also_ends_a_hanging_command(service, number):
     service.before("seal", HANGS)

@@ -97,6 +97,7 @@ def test_a_secret_that_the_servers_have_only_learned_is_not_needed(shell):
     assert shell.failures() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "says"),
     [
@@ -120,6 +121,7 @@ def test_an_import_repairs_each_failure(shell, damage, says):
     assert not leaks(files_in(shell.folder), shell.secret, FORMER)
 
 
+@pytest.mark.slow
 def test_an_import_keeps_the_replaced_secret_and_lines_that_do_not_open(shell):
     new = keygen()
     shell.servers_have(new)
@@ -133,6 +135,7 @@ def test_an_import_keeps_the_replaced_secret_and_lines_that_do_not_open(shell):
     assert shell.file("ca2/cluster_secret").read() == [new]
 
 
+@pytest.mark.slow
 def test_an_import_keeps_each_sealed_form_of_a_secret_that_does_not_open(shell, tmp_path):
     new = keygen()
     shell.servers_have(new)
@@ -161,6 +164,7 @@ def test_an_import_without_the_secret_of_the_cluster_changes_nothing(shell, caps
     assert "the cluster uses key" in capsys.readouterr().err
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     "obstacle",
     [
@@ -213,6 +217,7 @@ def test_an_outdated_folder_fails_also_without_the_key_service(shell):
     assert "does not fit" in shell.failures()[0]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("damage", "codes", "is_verified", "says"),
     [
@@ -254,6 +259,7 @@ def test_a_server_is_added_without_the_key_service_but_with_a_warning(shell, cap
     assert "not checked" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_change_of_the_secret_keeps_a_dead_former_secret_and_finishes(shell, tmp_path, capsys):
     new = keygen()
     shell.file("next.secret").write([new])
@@ -281,6 +287,7 @@ def test_no_change_of_the_secret_begins_with_a_dead_folder(shell, capsys):
     assert "secret import" in error
 
 
+@pytest.mark.slow
 def test_a_folder_moves_to_another_key_also_after_an_interruption(shell, capsys):
     shell.lose_key_of("ca2/cluster_secret", "former.secrets")  # ca1 has the new key already
     seal = ("secret", "seal", f"-dir={shell.folder}")
@@ -321,6 +328,7 @@ def test_a_plain_copy_is_whole_or_missing_and_replaces_nothing(shell, tmp_path, 
     assert (files_in(safe), files_in(shell.folder)) == (copied, before)
 
 
+@pytest.mark.slow
 def test_a_dead_former_secret_prevents_no_plain_copy_of_the_present_secret(shell, tmp_path, capsys):
     unseal = ("secret", "unseal", f"-dir={shell.folder}")
     shell.lose_key_of("former.secrets")
@@ -334,6 +342,7 @@ def test_a_dead_former_secret_prevents_no_plain_copy_of_the_present_secret(shell
     assert shell.run(*unseal, f"-out={tmp_path}/second") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sample", BUILTIN, ids=lambda sample: sample.path.name)
 def test_a_backup_with_a_former_secret_is_restored_for_servers_that_never_get_it(shell, tmp_path, capsys, sample):
     former = shell.file("former.secrets")
@@ -356,6 +365,7 @@ def test_a_backup_with_a_former_secret_is_restored_for_servers_that_never_get_it
     assert not leaks(files_in(tmp_path / "new"), *former.read())
 
 
+@pytest.mark.slow
 def test_every_restore_keeps_the_former_secrets_also_those_that_do_not_open(shell, tmp_path, capsys):
     sample = BUILTIN[-1]
     shell.file("ca1/cluster_secret").write([sample.secret])

@@ -299,6 +299,7 @@ async def test_the_checks_begin_when_a_reload_brings_the_commands(server, servic
         assert server.codes == ["SecretNotOpened"]
 
 
+@pytest.mark.slow
 async def test_a_server_seals_the_secret_in_its_memory_but_only_on_request(server, tmp_path, capsys):
     new = KeyService(tmp_path / "new")
     seal = ["secret", "seal", "-no-reload", f"-config-file={server.settings}"]

@@ -27,6 +27,7 @@ async def test_no_longer_story_breaks_a_rule(name):
     assert chosen <= search.taken or chosen == set(EVENTS)  # an event that is always refused would prove nothing
 
 
+@pytest.mark.slow
 async def test_the_search_finds_that_level_4_forgets_a_host_that_is_cut_off():
     """Only level 5 stores the holders that a withdrawal leaves behind."""
     situation = Situation.of("front goes away", "records are lost, -force, revoke by hand", level=4)
@@ -38,6 +39,7 @@ async def test_the_search_finds_that_level_4_forgets_a_host_that_is_cut_off():
         assert search.faults[f"{signal} says OK, but front-1 accepts the thief"] == [story]
 
 
+@pytest.mark.slow
 async def test_a_rewound_world_goes_on_like_one_without_the_detour():
     async def live(world, *story):
         for name in story:

@@ -137,6 +137,7 @@ def test_an_identity_follows_two_volumes_whatever_the_environment_names(
         wait_for("the new leaf", lambda: pod.shows() == NEW_NAME or None, within=5)
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("key", ["ec-256-b", "ec-384", "ec-521", "rsa-4096"])
 def test_one_volume_may_have_both_files_with_any_key_of_the_kubelet(key: str, pod: Pod) -> None:
     pod.path /= "one"
@@ -157,6 +158,7 @@ def test_the_directory_of_the_workload_agent_works(pod: Pod) -> None:
     assert pod.shows() == NEW_NAME
 
 
+@pytest.mark.slow
 def test_a_rotation_and_a_withdrawal_break_no_handshake(pod: Pod) -> None:
     pod.start()
     pod.after(pod.give_leaf, combined(new=True) + CROSSED)
@@ -234,7 +236,7 @@ BAD_ROOTS = {
 }
 
 
-@pytest.mark.quick(cases=12)
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("name", "problem"), [*(("combined", each) for each in BAD_LEAVES), *(("roots", each) for each in BAD_ROOTS)]
 )
@@ -252,6 +254,7 @@ def test_a_bad_file_changes_nothing_and_shows_until_it_is_replaced(name: str, pr
     pod.await_problem("")
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("make", [lambda _: None, os.mkfifo, Path.mkdir, lambda path: path.symlink_to(path.name)])
 @pytest.mark.parametrize("name", ["leaf/combined.pem", "roots/roots.pem"])
 def test_a_missing_or_special_file_changes_nothing(name: str, make: Callable[[Path], None], pod: Pod) -> None:

@@ -93,6 +93,7 @@ def test_a_new_rule_takes_effect_within_a_quarter_of_the_time_without_it(
     assert site.ask(within, "web", "pay") == {"web", "pay"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("every", [10, 20 * MINUTE])
 def test_a_service_that_stays_forbidden_costs_a_few_logins_and_no_token(every: int, site: Site) -> None:
     assert site.ask(24 * HOUR, "web", "pay", "shop", every=every) == {"web"}

@@ -62,6 +62,7 @@ def accepts(context, leaf, roots=OURS.bundle):
     return result
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("signer", [OURS, A, B], ids=lambda each: each.name)
 @pytest.mark.parametrize("uri", [API, OWN_JOB, A_DB, B_DB])
 def test_a_trust_domain_speaks_only_for_itself(signer, uri):
@@ -169,6 +170,7 @@ def test_a_malformed_id_is_a_mistake(peer):
         web(peers=[peer])
 
 
+@pytest.mark.slow
 def test_partners_come_from_a_directory(tmp_path):
     found, workload = Host("web").identities, Workload("web", directory=tmp_path)
     write_files(workload, tmp_path, found.leaves["web"], found.bundle, "", (A.bundle,))

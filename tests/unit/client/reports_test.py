@@ -104,6 +104,7 @@ def test_an_older_server_gets_no_report_until_it_takes_them():
         ca.reported(confirmed=True)
 
 
+@pytest.mark.slow
 def test_only_changes_are_sent_until_the_server_asks_for_all(ca):
     services = [f"s{number}" for number in range(SERVICES_MAX + 1)]
     with feeding(ca, *services):

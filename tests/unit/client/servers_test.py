@@ -106,6 +106,7 @@ def test_the_wait_shrinks_after_the_timeout_of_a_proxy(cas: list[tuple[FakeCA, s
     assert [ca.asked[-1][1].partition("wait=")[2] for ca in (first, second)] == ["25s", "12s"]
 
 
+@pytest.mark.slow
 def test_an_answer_above_the_limit_names_it(cas: list[tuple[FakeCA, str]]) -> None:
     ca, address = cas[0]
     ca.refusals = {ROOTS: Refusal(200, " " * (ANSWER_MAX + 1))}

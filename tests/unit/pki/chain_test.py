@@ -158,6 +158,7 @@ def test_only_roots_with_a_known_path_can_be_beyond_reach():
 POOL = ("ec-256", "rsa-2048", "ec-384", "ec-521")
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(steps=st.lists(st.tuples(st.sampled_from(POOL), st.integers(0, 4)), min_size=1, max_size=6))
 def test_after_any_rotations_every_current_bundle_accepts_new_leaves(steps: list[tuple[str, int]]):

@@ -192,6 +192,7 @@ def test_an_attribute_with_two_values_is_refused():
 _GOOD_DER = base64.b64decode("".join(make_csr(private_key(LEAF_KEY), WEB.uri).splitlines()[1:-1]))
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(position=st.integers(0, len(_GOOD_DER) - 1), byte=st.integers(0, 255), cut=st.booleans())
 def test_a_damaged_csr_never_names_another_service(position: int, byte: int, cut: bool):

@@ -38,6 +38,7 @@ templates = st.builds(
 )
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("issuer", ISSUERS.values(), ids=list(ISSUERS))
 @settings(max_examples=25, deadline=None)
 @given(template=templates)

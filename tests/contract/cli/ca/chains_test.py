@@ -74,6 +74,7 @@ async def loaded(world, directory, words):
     return (await process.communicate())[0].decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots"), ("connect ca roots", " 1\n")]
 )
@@ -86,6 +87,7 @@ async def test_commands_load_no_slow_library_after_a_rotation(world, run, tmp_pa
     assert not set(text.splitlines()) & {"cryptography", "msgspec", "difflib"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", ["review", "tokens delete-logins"])
 async def test_commands_about_access_load_no_certificate_library(world, tmp_path, words):
     text = await loaded(world, tmp_path, words)
@@ -94,6 +96,7 @@ async def test_commands_about_access_load_no_certificate_library(world, tmp_path
     assert not set(text.splitlines()) & {"cryptography", "asyncio"}
 
 
+@pytest.mark.slow
 async def test_new_and_marked_files_of_a_leaf_need_no_look_at_their_content(world, tmp_path):
     for service in ("web", "db") if has_attributes(tmp_path) else ("web",):
         text = await loaded(world, tmp_path, f"cert {service} -cert-out=leaf.crt -key-out=leaf.key")

@@ -250,6 +250,7 @@ def test_watching_redraws_a_terminal_and_tells_a_pipe_each_change_once(server):
     assert max(map(len, terminal.seen.splitlines())) <= 50
 
 
+@pytest.mark.slow
 def test_status_does_not_load_the_certificate_library(server):
     server.answers[f"{CA}/chains"] = {"Result": "fine", "Remedy": "", "FailsAt": None, "IsWarning": False}
     code = "import sys; from caserver.cli import main; main(sys.argv[1:], {}); print(*sys.modules, file=sys.stderr)"

@@ -172,6 +172,7 @@ async def test_no_request_fills_the_memory(path: Path) -> None:
             assert await client.status(stream - 4) == INVALID_ARGUMENT
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_cannot_cause_more_answers(path: Path) -> None:
     async with serving(path, Host("web"), {"web": ME}):
         with RawClient(path) as client:
@@ -187,6 +188,7 @@ async def test_a_client_that_does_not_read_cannot_cause_more_answers(path: Path)
                 await asyncio.sleep(0)
 
 
+@pytest.mark.slow
 async def test_a_user_has_a_limited_number_of_calls(path: Path) -> None:
     async with serving(path, Host("web"), {"web": ME}):
         with ExitStack() as opened:

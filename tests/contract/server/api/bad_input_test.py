@@ -92,7 +92,7 @@ async def test_the_request_without_a_defect_is_accepted(case: Case) -> None:
     assert answered.status == 200, answered.text
 
 
-@pytest.mark.quick(cases=4)
+@pytest.mark.slow
 @pytest.mark.parametrize("group", sorted(GROUPS))
 async def test_an_invalid_request_is_refused_and_changes_nothing(group: str) -> None:
     async with unlimited_server() as world:

@@ -18,6 +18,7 @@ async def test_in_the_head(number: str) -> None:
         assert (await put(world, f"/v1/connect/ca/rotate?cas={value}")).status < 500
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize("number", [1e308, -1e308, 10**20 - 1, 10**400], ids=range(4))
 @pytest.mark.parametrize(
     ("path", "member", "others"),

@@ -75,6 +75,7 @@ async def test_it_answers_each_job_and_ends_with_the_server():
     assert not exists(pid)
 
 
+@pytest.mark.slow
 async def test_it_runs_only_under_load():
     async with running() as rig:
         for _ in range(3):
@@ -93,6 +94,7 @@ async def test_it_runs_only_under_load():
         assert not rig.events("failed")
 
 
+@pytest.mark.slow
 async def test_it_gets_no_secret_of_the_environment(monkeypatch):
     monkeypatch.setenv("CASERVER_CLUSTER_SECRET", "do-not-pass")
     async with running() as rig:
@@ -101,7 +103,7 @@ async def test_it_gets_no_secret_of_the_environment(monkeypatch):
     assert b"do-not-pass" not in environment
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["killed", "hangs"])
 async def test_the_jobs_of_a_lost_child_are_done_by_the_server(end):
     async with running() as rig:
@@ -126,6 +128,7 @@ async def test_the_jobs_of_a_lost_child_are_done_by_the_server(end):
         assert await rig.start() != pid
 
 
+@pytest.mark.slow
 async def test_a_caller_that_leaves_does_not_shift_the_answers():
     async with running() as rig:
         pid = await rig.start()
@@ -139,6 +142,7 @@ async def test_a_caller_that_leaves_does_not_shift_the_answers():
         assert await staying == KEYS[::-1]
 
 
+@pytest.mark.slow
 async def test_a_child_of_another_release_is_not_used(tmp_path, monkeypatch):
     async with running() as rig:
         await rig.start()  # like a server, this process has read its own release
@@ -154,6 +158,7 @@ async def test_a_child_of_another_release_is_not_used(tmp_path, monkeypatch):
         assert await rig.checks.keys(CSRS) == KEYS
 
 
+@pytest.mark.slow
 async def test_it_starts_if_only_the_installation_knows_where_the_package_is(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [each for each in sys.path if Path(each or ROOT) != ROOT])

@@ -36,6 +36,7 @@ def test_objects_of_the_start_are_exempt_from_collections(collector: None) -> No
     assert gc.get_threshold() == GC_THRESHOLDS
 
 
+@pytest.mark.slow
 def test_new_cycles_are_still_collected(collector: None) -> None:
     collect_garbage_rarely()
     cycle = Cycle()

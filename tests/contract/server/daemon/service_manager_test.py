@@ -71,6 +71,7 @@ def test_a_server_reports_its_state_and_follows_an_early_reload(program: str, tm
             assert server.returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_workload_agent_follows_an_early_reload_and_logs_warnings(program: str, tmp_path: Path) -> None:
     (tmp_path / "A.HCL").touch()

@@ -145,6 +145,7 @@ async def test_prepare_creates_a_root_for_the_trust_domain(subject: Subject) -> 
     assert 87599 * 3600 <= facts.not_after - facts.not_before <= 87601 * 3600
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(("key_type", "key_bits"), [("ec", 384), ("rsa", 2048)])
 async def test_the_key_type_is_configurable(subject: Subject, key_type: str, key_bits: int) -> None:
     prepared = await subject.provider(subject.configuration(key_type, key_bits)).prepare(now=now(), epoch=1)
@@ -192,6 +193,7 @@ async def test_leaves_match_their_orders_and_verify(subject: Subject, tmp_path: 
     assert openssl.accepts(tmp_path, signed.pem + "".join(prepared.intermediates), prepared.root_pem)
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize("service", ["a,b", "with%20space", "under_score", "x" * 63, "ümlaut".encode().hex()])
 async def test_unusual_service_names_are_not_changed(subject: Subject, service: str) -> None:
     provider = subject.provider(subject.configuration())
@@ -252,7 +254,7 @@ async def test_a_later_leader_signs_with_the_same_keys(subject: Subject) -> None
     assert verify_chain(signed.pem, prepared.intermediates, (prepared.root_pem,), now()) is None
 
 
-@pytest.mark.quick(cases=5)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("old_kind", "new_kind", "vault_server"),
     [case(old, new, each) for old in KINDS for new in KINDS for each in programs(old, new)]
@@ -291,6 +293,7 @@ async def test_every_root_can_cross_sign_every_other(
     assert openssl.accepts(tmp_path, chain, prepared.root_pem)
 
 
+@pytest.mark.quick(cases=1)
 async def test_cleanup_keeps_the_active_issuer(subject: Subject) -> None:
     configuration = subject.configuration()
     first = await subject.provider(configuration).prepare(now=now(), epoch=1)

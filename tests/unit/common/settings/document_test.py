@@ -81,6 +81,7 @@ def test_an_empty_heredoc_is_an_empty_text() -> None:
     assert values_of("a = <<EOF\nEOF\n") == {"a": ""}
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.text(st.characters(min_codepoint=0x20, max_codepoint=0x7E)).filter(lambda line: line.strip() != "EOF"),

@@ -201,6 +201,7 @@ def test_a_key_in_two_spellings_is_a_fault():
     assert [str(fault) for fault in fields.faults] == ['private_key: is the same key as "PrivateKey"; keep one of them']
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.text(max_size=4),

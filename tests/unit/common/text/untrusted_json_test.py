@@ -40,11 +40,13 @@ def test_faults(text: str, message: str):
     assert str(caught.value) == message
 
 
+@pytest.mark.slow
 @given(VALUES)
 def test_valid_json_is_read(value: object):
     assert untrusted_json.decode(json.dumps(value)) == value
 
 
+@pytest.mark.slow
 @given(VALUES, st.data())
 def test_every_broken_document_has_a_message(value: object, data: st.DataObject):
     text = json.dumps(value)

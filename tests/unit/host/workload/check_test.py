@@ -124,6 +124,7 @@ async def test_another_protocol_is_unverified_and_causes_no_reload(rig, error):
         assert (rig.effect.other_protocol, rig.effect.verified) == (False, True)
 
 
+@pytest.mark.slow
 async def test_a_program_that_greets_is_seldom_disturbed(rig):
     asked = serve_only(rig, [], Handshake(error=GreetsFirst()))
     async with rig.agent(command=RELOAD, check=CHECK):
@@ -134,6 +135,7 @@ async def test_a_program_that_greets_is_seldom_disturbed(rig):
     assert len(asked) <= 10  # MariaDB blocks a host after 100 aborted connections in a row
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("error", "seconds"), [(ConnectionRefusedError(), 3), (ConnectionResetError(), 300)])
 async def test_a_program_that_starts_late_is_soon_verified_also_behind_a_tcp_proxy(rig, error, seconds):
     rig.is_down = True

@@ -35,6 +35,7 @@ async def test_a_service_gets_each_change_and_its_command(tmp_path: Path) -> Non
         assert rig.ran == [RELOAD, RELOAD]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 async def test_a_reader_keeps_its_version_through_quick_changes(tmp_path, restarts):
     host, current = Host("web"), tmp_path / "web/current"
@@ -155,6 +156,7 @@ async def test_a_wrong_password_file_concerns_only_its_own_service(tmp_path: Pat
         assert not rig.delivery.complete.is_set()
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     "name", ["", "current", "current/combined.pem", "current/roots.pem", "current/keystore.p12", "password"]
 )

@@ -172,6 +172,7 @@ async def test_a_client_of_the_workload_api_that_does_not_read_is_the_oldest(rig
         reading.cancel()
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("step", "had"), [(0, ("A", "A")), (1, ("AB", "BA")), (2, ("AB", "B"))])
 async def test_check_finds_a_reload_that_loads_nothing_and_repeats_it(rig, step, had):
     steps = rig.rotate, rig.host.shorten, rig.host.withdraw
@@ -216,6 +217,7 @@ async def test_a_single_run_also_checks_a_program_that_has_only_exec_roots(rig):
         assert (await looking)["web"].obstacle == Obstacle.NOT_LOADED
 
 
+@pytest.mark.slow
 async def test_check_restarts_a_program_only_a_few_times(rig):
     async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
         rig.ignores, rig.ran = True, []
@@ -332,6 +334,7 @@ async def test_check_starts_without_damaged_former_identities(rig, text):
     assert file.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "restarts"),
     [(None, "state", True), (None, "state", False), ("state", "other", False), ("state", None, False)],

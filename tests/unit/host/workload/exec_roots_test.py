@@ -115,6 +115,7 @@ async def test_a_failing_restart_stays_pending_and_the_program_still_gets_its_le
     assert rig.ran[1:] == [(10, "restart"), (10, "reload"), (15, "restart"), (20, "restart")]
 
 
+@pytest.mark.slow
 async def test_nothing_moves_a_planned_restart_and_leaves_do_not_wait_for_it(rig):
     rig.workload = replace(rig.workload, roots_spread=SPREAD, roots_offset=200)
     async with rig.agent():
@@ -129,6 +130,7 @@ async def test_nothing_moves_a_planned_restart_and_leaves_do_not_wait_for_it(rig
     assert rig.ran == [(0, "restart"), (20, "reload"), (200, "restart")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "then"), [("renew", (208, "reload")), ("add_root", (800, "restart"))])
 async def test_a_change_during_the_restart_is_not_lost(rig, change, then):
     async with rig.agent(roots_spread=SPREAD, roots_offset=200):
@@ -157,6 +159,7 @@ async def test_deleted_files_restart_the_program_only_at_its_own_time(rig):
     assert rig.ran[1:] == [(15, "reload"), (200, "restart")]
 
 
+@pytest.mark.slow
 async def test_hosts_without_an_offset_restart_at_different_times_within_the_spread(tmp_path):
     times = set()
     for number in range(5):

@@ -188,6 +188,7 @@ def test_a_service_cannot_lead_the_agent_to_the_files_of_others(tmp_path: Path, 
     assert write(Workload("web", 1001, directory=home / "own" / "tls"), host).exists()
 
 
+@pytest.mark.slow
 def test_services_create_their_common_parent_at_the_same_time(tmp_path: Path, host: Host) -> None:
     with ThreadPoolExecutor(8) as pool:
         for number in range(30):

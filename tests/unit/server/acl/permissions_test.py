@@ -97,6 +97,7 @@ def test_of_several_policies_on_one_name_deny_wins_then_write(first: str, second
     assert rules.access("service", "web") == expected
 
 
+@pytest.mark.slow
 @given(
     st.lists(
         st.builds(

@@ -307,6 +307,7 @@ async def test_a_change_with_an_unknown_outcome_is_marked() -> None:
     }
 
 
+@pytest.mark.slow
 async def test_a_failing_trail_is_shown_and_catches_up(tmp_path: Path) -> None:
     async with running_trail(tmp_path) as found:
         await found.lines()

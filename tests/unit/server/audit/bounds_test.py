@@ -65,6 +65,7 @@ async def test_a_refusal_keeps_its_reason_beside_a_leaf_without_a_line(tmp_path)
     assert (refused, type(dropped.error)) == (REFUSED, CommitFailed)
 
 
+@pytest.mark.slow
 async def test_waiting_lines_are_bounded_in_bytes_and_a_lost_one_is_not_written(tmp_path):
     async with running_trail(tmp_path, required=True) as found:
         for _ in range(count := HELD_BYTES_MAX // 16_000 + 10):

@@ -290,7 +290,7 @@ def test_a_line_without_a_mac_is_a_fault_also_after_a_restart(tmp_path: Path, ad
     assert [fault.partition(": ")[2] for fault in faults(path)] == ["it has no valid MAC: it was added or changed"]
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["retry", "restart", "rotation"])
 @pytest.mark.parametrize("more", [0, 1, 30])
 def test_a_disk_can_fill_at_any_byte_and_again(tmp_path: Path, more: int, then: str) -> None:

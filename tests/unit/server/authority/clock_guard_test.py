@@ -206,6 +206,7 @@ async def test_a_leader_with_a_wrong_clock_does_not_complete_a_former_change() -
         assert await former.sign("web")
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("jump", [30 * DAY, -30 * DAY])
 @pytest.mark.parametrize("step", ["committed BeginChange", "provider prepare", "prepared", "cross-signed"])
 async def test_a_root_is_not_activated_if_the_clock_jumped_during_its_creation(step: str, jump: float) -> None:

@@ -71,6 +71,7 @@ CLEANED_UP = 90  # seconds after which a cleanup is done, including the minute o
 VAULT_B_SAME_PATH = vault("root-b", "inter-a")
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     "way",
     [
@@ -424,6 +425,7 @@ class TestChanges:
 
 
 class TestRenewal:
+    @pytest.mark.slow
     async def test_the_intermediate_is_renewed_after_half_of_its_lifetime(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):
@@ -445,6 +447,7 @@ class TestRenewal:
             assert node.state.configuration is not None
             assert len(node.log.applied(ActivateRoot)) == 2
 
+    @pytest.mark.slow
     async def test_the_automatic_renewal_is_planned_and_keeps_the_index_of_the_configuration(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):
@@ -456,6 +459,7 @@ class TestRenewal:
             assert [each["effect"] for each in logs if each["event"] == "CA change planned"] == ["renew"]
             assert node.state.configuration == configuration
 
+    @pytest.mark.slow
     async def test_a_failed_renewal_is_retried_without_log_entries(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):
@@ -471,6 +475,7 @@ class TestRenewal:
             assert len(node.log.applied(SetIntermediate)) == 1
             assert node.authority.degraded == ()
 
+    @pytest.mark.slow
     async def test_a_short_lived_intermediate_is_not_renewed_in_a_loop(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):

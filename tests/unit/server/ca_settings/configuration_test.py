@@ -194,6 +194,7 @@ class TestSecrets:
         assert read.modify_index == 9
         assert same_meaning(stored, read.configuration)
 
+    @pytest.mark.slow
     @given(
         st.text(min_size=5, max_size=40).map(lambda text: "S3CRET" + text),
         st.dictionaries(st.sampled_from(["LeafCertTTL", "X", "RootCert"]), st.integers(), min_size=1),
@@ -449,6 +450,7 @@ class TestConfigFaults:
         with pytest.raises(InvalidConfig):
             parse_update(body, stored=None)
 
+    @pytest.mark.slow
     @given(
         st.dictionaries(
             st.sampled_from(

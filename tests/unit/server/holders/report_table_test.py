@@ -1,5 +1,7 @@
 """The table of reports is bounded, and a caller that makes up reports displaces only its own."""
 
+import pytest
+
 from caserver.server.holders.report_table import ACCOUNT_MAX, REPORTERS_MAX, ReportTable
 from caserver.server.holders.reported import Reported
 from tests.testkit.doubles.fakes import ManualClock
@@ -31,6 +33,7 @@ def test_replaced_and_expired_reports_need_no_room():
     assert [table.is_newer(reported("host a at ::1", at)) for at in (99, 100)] == [False, True]
 
 
+@pytest.mark.slow
 def test_one_account_and_one_holder_have_limits_in_a_table_with_room():
     table = ReportTable(ManualClock())
     processes = [reported("host a at ::1", number, reporter=str(number)) for number in range(1000)]

@@ -92,6 +92,7 @@ def test_a_snapshot_of_consul_can_be_inspected_but_not_restored():
     assert "`caserver agent -restore=FILE`" in refusal(data)
 
 
+@pytest.mark.slow
 def test_a_flipped_bit_is_noticed_or_harmless():
     data = made()
     expected = content(data)
@@ -241,7 +242,7 @@ def test_every_gzip_member_has_the_only_head_that_the_commands_of_8dec811_accept
     assert heads == ["1f8b08000000000000ff"] * 3
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("records", [1, 32])
 def test_a_state_is_in_memory_once_until_its_seal_is_checked(records: int) -> None:
     size = 32 << 20

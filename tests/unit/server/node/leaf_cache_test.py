@@ -183,6 +183,7 @@ async def test_after_a_rotation_leaves_are_renewed_throughout_the_window() -> No
         assert (await rig.get("s0")).leaf.root_id == "r2"
 
 
+@pytest.mark.slow
 async def test_no_key_of_a_dropped_leaf_stays_in_memory() -> None:
     rig = Rig(max_entries=5)
     for number in range(500):

@@ -194,6 +194,7 @@ def test_a_caller_that_returns_early_keeps_its_turn_and_a_late_one_gets_the_last
     assert (told(overload, "host 750"), told(overload, "host 0")) == (4, 9)
 
 
+@pytest.mark.slow
 def test_nobody_waits_long_however_many_were_refused(clock: ManualClock) -> None:
     overload = busy(clock, 100)
 

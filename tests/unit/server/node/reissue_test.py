@@ -26,6 +26,7 @@ AWAY = 10  # seconds without a leader
 CLIENTS = 0.4  # share of the signing limit that clients use meanwhile
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("one_token", [False, True], ids=["a token for each service", "one token for all"])
 @pytest.mark.parametrize(("services", "servers", "rate"), [(2000, 3, 50.0), (2000, 5, 50.0), (9000, 3, 350.0)])
 def test_renewals_after_a_rotation_leave_room_for_clients(
@@ -110,6 +111,7 @@ async def test_other_dns_names_reach_the_leaves_in_a_cache() -> None:
     assert names.get_values_for_type(DNSName) == ["web.service.consul"]
 
 
+@pytest.mark.slow
 async def test_a_server_with_few_leaves_takes_as_long_as_the_others() -> None:
     services = [f"s{number}" for number in range(400)]
     async with leading_node() as node, asyncio.TaskGroup() as group:
@@ -129,6 +131,7 @@ async def test_a_server_with_few_leaves_takes_as_long_as_the_others() -> None:
     assert 60 < max(leaf.renew_after for leaf in held if leaf) < 84
 
 
+@pytest.mark.slow
 async def test_a_loop_that_invents_names_neither_displaces_cached_leaves_nor_delays_their_renewal() -> None:
     honest, loop = Caller(source="honest:1"), Caller(source="loop:1")
     async with leading_node() as node, asyncio.TaskGroup() as group:

@@ -64,6 +64,7 @@ def with_pax(headers: dict[str, str]) -> bytes:
     return entry.tobuf(tarfile.PAX_FORMAT) + gzip.decompress(OURS)
 
 
+@pytest.mark.quick(cases=11)
 @pytest.mark.parametrize("saved", [OURS, CONSULS.read_bytes()], ids=["caserver", "consul"])
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda each: each.replace(LONG, "long"))
 def test_a_repacked_snapshot_is_the_same(tmp_path: Path, command: str, saved: bytes) -> None:

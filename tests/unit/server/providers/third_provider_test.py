@@ -73,6 +73,7 @@ async def test_the_cluster_never_acts_as_if_it_had_the_key_of_the_root():
         assert not node.state.root(root.id).custody.signs_here
 
 
+@pytest.mark.slow
 async def test_its_intermediate_is_renewed_on_request_and_in_time():
     async with with_device(IntermediateCertTTL="720h") as (node, _, _):
         chains, root = {active(node).intermediates[0]}, active(node)

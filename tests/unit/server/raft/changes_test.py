@@ -461,6 +461,7 @@ def test_a_promotion_is_stored_with_its_index_only_after_the_list_has_changed():
     assert lab["E"].disk.read("marker") != b"0"
 
 
+@pytest.mark.slow
 def test_only_the_newest_removals_are_kept():
     lab = led("A")
     names = [chr(0x100 + number) for number in range(REMOVALS_KEPT + 1)]

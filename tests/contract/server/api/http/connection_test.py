@@ -102,7 +102,7 @@ async def test_a_delayed_request_holds_little_memory(lines: tuple[str, ...], end
         assert await traced(world, request(SIGN, *lines), endless) < SHARE
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("endless", "size"), [(LIVE * 30, 1000 * KIB), (LARGE_HEAD, 2000 * KIB)], ids=["many", "large"]
 )
@@ -114,6 +114,7 @@ async def test_pipelined_requests_hold_little_memory(endless: bytes, size: int) 
         assert await traced(world, waiting, endless, size) < SHARE
 
 
+@pytest.mark.slow
 async def test_requests_over_tls_are_answered_at_once(tmp_path: Path) -> None:
     async with running(dev=False) as world:
         reader, writer = await over_tls(world, tmp_path)
@@ -353,6 +354,7 @@ async def test_the_time_of_a_client_runs_only_after_a_long_wait_has_ended() -> N
 # -- clients that do not read
 
 
+@pytest.mark.slow
 async def test_a_client_that_does_not_read_its_answer_is_disconnected() -> None:
     async with running() as world:
         await serve(world, idle_deadline=0.2)

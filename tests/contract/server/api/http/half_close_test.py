@@ -32,6 +32,7 @@ CASES = {
 }
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(("sent", "statuses"), CASES.values(), ids=CASES)
 async def test_requests_before_a_half_close_are_answered_unless_they_block(sent: bytes, statuses: list[int]) -> None:
     async with running(dev=False, node="n2") as world:

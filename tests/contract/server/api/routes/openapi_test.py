@@ -49,6 +49,7 @@ def test_every_route_and_method_is_in_the_openapi_document() -> None:
     assert len(OPERATIONS) == len({operation["operationId"] for _, operation in OPERATIONS})
 
 
+@pytest.mark.slow
 def test_every_query_parameter_is_in_the_openapi_document() -> None:
     documented = {
         each["name"] for _, operation in OPERATIONS for each in operation["parameters"] if each["in"] == "query"

@@ -48,7 +48,7 @@ async def server() -> AsyncIterator[World]:
         yield found
 
 
-@pytest.mark.quick(cases=27)
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize("endpoint", [*EXACT.values(), *SUBTREES.values()], ids=lambda endpoint: endpoint.path)
 async def test_unsupported_methods_are_refused(server: World, endpoint: PathRoutes) -> None:
     allow = ",".join(("OPTIONS", *(each for each in endpoint.methods if each != "OPTIONS")))
@@ -90,7 +90,7 @@ async def test_only_the_default_partition_exists(server: World, path: str) -> No
     assert (await server.fetch("PUT", "/v1/connect/ca/rotate?plan&partition=default")).status == 200
 
 
-@pytest.mark.quick(cases=22)
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("path", EXACT)
 async def test_only_the_exact_path_has_a_route(server: World, path: str) -> None:
     for other in (path + "/", path.upper(), path + "x", path + "%20", path + ";a", path[:-1]):
@@ -121,7 +121,7 @@ async def test_a_subtree_without_its_slash_is_redirected(server: World, endpoint
     assert (moved.status, moved.headers["Location"]) == (301, location + "?a=b")
 
 
-@pytest.mark.quick(cases=19)
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize("path", READ)
 async def test_json_is_indented_on_request(world: World, path: str) -> None:
     for query in ("", "?pretty", "?pretty=false", "?pretty=1", "?foo=bar&pretty"):
@@ -157,7 +157,7 @@ ENCODINGS = {
 }
 
 
-@pytest.mark.quick(cases=17)
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("path", [*READ, ROOTS + "?index=x", "/v1/nope"])
 async def test_a_body_is_compressed_for_clients_that_accept_gzip(server: World, path: str) -> None:
     for accepted, compressed in ENCODINGS.items():
@@ -181,6 +181,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize("path", READ)
 async def test_invalid_options_are_refused_on_every_path(server: World, path: str) -> None:
     for query, text in FAULTS.items():
@@ -200,6 +201,7 @@ async def test_a_write_ignores_the_options_of_reads(server: World) -> None:
     assert (await server.fetch("PUT", CONFIGURATION + "?a=%zz", body=body)).status == 400
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize("path", READ)
 async def test_an_unknown_datacenter_is_refused(server: World, path: str) -> None:
     checks_datacenter = not path.startswith(("/v1/agent/", "/v1/status/live", "/v1/status/ready", "/openapi.json"))
@@ -233,6 +235,7 @@ async def test_every_node_blocks_until_the_index_is_passed(node: str, path: str)
             assert (2.0 <= waited <= 2.75) if waits else waited == 0  # virtual time moves in quarters
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize(
     "query", ["", "?stale", "?consistent", "?stale&max_stale=1h", "?dc=dc1", "?near=_agent&filter=x"]
 )

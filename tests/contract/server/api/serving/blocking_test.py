@@ -33,7 +33,7 @@ def sends_to_another_server(answer: Response) -> bool:
     return answer.status >= 500 and "Retry-After" not in answer.headers
 
 
-@pytest.mark.quick(cases=14)
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("options", ["wait=5m", "wait=500ms", "wait=500ms&consistent"])
 @pytest.mark.parametrize("path", PATHS)
 async def test_an_isolated_server_ends_the_query(path: str, options: str) -> None:
@@ -69,6 +69,7 @@ async def test_a_stale_query_needs_no_leader(path: str) -> None:
         assert (await asked).status == 200
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("wait", [2, 20])
 @pytest.mark.parametrize("path", PATHS)
 async def test_an_election_does_not_fail_the_query(path: str, wait: int) -> None:

@@ -83,12 +83,14 @@ async def degraded(world, path):
     return {each["Code"]: each["Reason"] for each in read(await get(world, path))["Degraded"]}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("loop", LOOPS)
 async def test_a_loop_has_one_share_of_the_limit_however_many_tokens_it_makes(loop):
     async with guarded(config=LIMITED) as world:
         assert await run_loop(world, await LOOPS[loop](world), 6) == [True] * 6
 
 
+@pytest.mark.slow
 async def test_a_loop_is_named_to_operators_and_does_not_delay_a_rotation(capsys):
     async with guarded(config=LIMITED) as world:
         token = await host_tokens(world, 2)

@@ -96,6 +96,7 @@ async def test_leaves_over_the_limit_leave_no_log_lines(capsys: pytest.CaptureFi
     assert "leaf not issued" not in "".join(capsys.readouterr())
 
 
+@pytest.mark.slow
 async def test_one_token_does_not_use_up_the_rate_of_the_others() -> None:
     async with guarded() as world:
         greedy = await secret_of(world, rules("web"))

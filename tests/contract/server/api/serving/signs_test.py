@@ -150,6 +150,7 @@ async def test_queries_of_different_seconds_get_their_signs_together_and_never_l
     assert [(each - began).total_seconds() for each in dates] == pytest.approx([25] * 5 + [30], abs=0.99)
 
 
+@pytest.mark.slow
 async def test_each_of_many_queries_gets_a_sign_only_for_its_own_digest(world: World) -> None:
     path = await query(world)
     outdated, with_list = path.replace("digest=", "digest=0"), f"{path}&servers={world.log.leadership.list_index}"

@@ -25,6 +25,7 @@ def hours_left(pem: str) -> int:
     return round((describe(pem).not_after - now().timestamp()) / HOUR)
 
 
+@pytest.mark.quick(cases=1)
 @both_programs
 @pytest.mark.parametrize(("limit", "shown"), [("", "768h"), ("720h", "720h")], ids=["inherited", "own"])
 async def test_a_mount_that_would_end_the_root_in_a_month_is_refused_until_it_is_tuned(
@@ -97,6 +98,7 @@ async def test_the_warning_about_a_short_root_names_the_mount_if_that_is_the_cau
     assert (await provider.prepare(now=now(), epoch=1)).warnings == (warning,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["Root", "Intermediate"])
 async def test_a_free_path_that_begins_with_a_namespace_points_to_the_setting(vault: VaultLab, engine: str) -> None:
     outer = unique("admin")

@@ -41,6 +41,7 @@ async def test_paths_with_slashes_work_in_namespaces(vault: VaultLab) -> None:
     assert "mesh/ca" not in vault.server.mounts(namespace=names[1])
 
 
+@pytest.mark.slow
 async def test_an_active_root_at_another_server_does_not_stop_the_cleanup(vault: VaultLab) -> None:
     """After a move to a server with the same paths; a namespace stands for that server."""
     here, elsewhere = unique("here"), unique("elsewhere")

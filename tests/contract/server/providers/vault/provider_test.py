@@ -57,6 +57,7 @@ async def test_an_existing_root_is_used(vault: VaultLab, key: str) -> None:
     await signed_by(vault, configuration, prepared)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("age", [0, 45, 200, 400])
 async def test_a_young_root_signs_at_once(vault: VaultLab, age: int) -> None:
     """Later versions of HashiCorp Vault refuse to backdate a certificate beyond the start of its issuer."""
@@ -81,6 +82,7 @@ async def test_a_root_that_expires_early_shortens_intermediates_with_a_warning(v
     assert any("intermediates live shorter" in warning for warning in prepared.warnings)
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("options", "problem"),
     [
@@ -116,6 +118,7 @@ async def test_issuers_without_a_default_are_refused(vault: VaultLab) -> None:
     assert "has issuers but no default" in detail
 
 
+@pytest.mark.slow
 async def test_the_default_of_several_roots_is_used_and_kept(vault: VaultLab) -> None:
     path = vault.server.mount(unique("many"))
     for name in ("one", "two", "three"):
@@ -132,6 +135,7 @@ async def test_the_default_of_several_roots_is_used_and_kept(vault: VaultLab) ->
     await signed_by(vault, configuration, renewed)
 
 
+@pytest.mark.slow
 async def test_every_root_and_intermediate_has_a_subject_of_its_own(vault: VaultLab) -> None:
     """OpenSSL does not count a certificate with the subject of its issuer towards a path length, but Go does."""
     prepared = [await prepared_on(vault, vault.configuration(), epoch=1) for _ in range(2)]  # a restore repeats epochs
@@ -182,6 +186,7 @@ async def test_a_path_above_an_engine_that_the_token_cannot_see_is_refused(vault
         await prepared_on(vault, with_shipped_policy(vault, unique("root"), path))
 
 
+@pytest.mark.slow
 async def test_other_issuers_at_the_intermediate_path_are_not_used_or_changed(vault: VaultLab) -> None:
     path = vault.server.mount(unique("shared"))
     foreign = {"common_name": "somebody else", "issuer_name": "foreign", "key_type": "rsa", "ttl": "8760h"}
@@ -235,6 +240,7 @@ async def test_repeating_prepare_creates_nothing(vault: VaultLab) -> None:
     assert (len(vault.server.keys_of(root)), len(vault.server.keys_of(intermediate))) == (1, 1)
 
 
+@pytest.mark.slow
 async def test_two_leaders_can_prepare_at_the_same_time(vault: VaultLab) -> None:
     """A former leader may not have noticed that it was replaced."""
     configuration = vault.configuration()
@@ -249,6 +255,7 @@ async def test_two_leaders_can_prepare_at_the_same_time(vault: VaultLab) -> None
     await signed_by(vault, configuration, prepared[0])
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     "step", ["root mounted", "root made", "intermediate mounted", "key made", "certificate taken in"]
 )
@@ -364,6 +371,7 @@ async def test_a_leaf_cannot_expire_after_the_intermediate(vault: VaultLab) -> N
     await signed_by(vault, configuration, prepared, ttl=9 * 24 * HOUR)
 
 
+@pytest.mark.slow
 async def test_many_leaves_are_signed_at_the_same_time(vault: VaultLab) -> None:
     configuration = vault.configuration()
     prepared = await prepared_on(vault, configuration)
@@ -379,6 +387,7 @@ async def test_a_provider_cannot_sign_before_prepare(vault: VaultLab) -> None:
     assert "no issuer yet" in result.detail
 
 
+@pytest.mark.slow
 async def test_a_deleted_issuer_is_reported_and_replaced(vault: VaultLab) -> None:
     configuration = vault.configuration()
     prepared = await prepared_on(vault, configuration)
@@ -397,6 +406,7 @@ async def test_a_deleted_issuer_is_reported_and_replaced(vault: VaultLab) -> Non
 # --- cross-signing roots with unusual names ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"), [("ec-256", "ec-384"), ("ec-256", "rsa-2048"), ("rsa-2048", "ec-256-b"), ("rsa-2048", "rsa-4096")]
 )
@@ -433,6 +443,7 @@ async def test_a_cross_signed_certificate_that_ends_too_late_is_refused(vault: V
             await provider.cross_sign(target, csr_pem=None, serial=1, not_before=now(), not_after=now() + DAY)
 
 
+@pytest.mark.slow
 async def test_a_root_made_by_openssl_is_cross_signed_with_the_policy_of_the_manual(
     vault: VaultLab, tmp_path: Path
 ) -> None:
@@ -453,6 +464,7 @@ async def test_a_root_made_by_openssl_is_cross_signed_with_the_policy_of_the_man
     assert verify_chain(crossed, (), (old.root_pem,), now()) is None
 
 
+@pytest.mark.slow
 async def test_cross_signing_names_the_missing_permission(vault: VaultLab) -> None:
     former = vault.configuration()
     old = await prepared_on(vault, former)

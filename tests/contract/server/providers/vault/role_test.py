@@ -12,6 +12,7 @@ from tests.testkit.programs.vault_programs import both_programs
 pytestmark = both_programs
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("mode", POLICIES)
 async def test_only_a_granted_name_widens_the_role(vault, mode):
     case = PolicyCase.of(mode, vault.server)

@@ -263,6 +263,7 @@ async def test_a_server_that_fails_has_not_refused_the_login() -> None:
         assert (await failure(VaultServer(server.address, login=login))).endswith("is sealed")
 
 
+@pytest.mark.slow
 @both_programs
 async def test_a_userpass_login(vault_server: Server) -> None:
     mount = unique("userpass")

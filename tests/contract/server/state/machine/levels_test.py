@@ -18,12 +18,14 @@ LEVELS = range(1, HIGHEST_LEVEL + 1)
 RECIPE = "see 'Keep releases compatible' in development.md"
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_declarations_of_a_level_keep_their_bytes(level):
     assert levels.shape_faults(level) == [], RECIPE
 
 
-@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.quick(cases=2)
+@pytest.mark.parametrize("level", LEVELS[::-1])
 def test_the_commands_of_a_level_keep_their_effect(level):
     assert levels.behaviour_faults(level) == [], RECIPE
 
@@ -41,6 +43,7 @@ def test_commands_and_operations_declare_the_level_that_added_them(level):
     assert {name for name, needs in declared.items() if needs <= level} == declared.keys() & recorded
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_recording_applies_every_command_of_its_level(level):
     steps = [step for _, steps in levels.recorded_runs(level) for step in steps]
@@ -49,7 +52,7 @@ def test_the_recording_applies_every_command_of_its_level(level):
     assert applied | {"RaiseLevel"} == {each.__name__ for each in get_args(Command) if each.level <= level}
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "old", "new", "shapes", "behaviour"),
     [

@@ -66,6 +66,7 @@ def test_a_single_caller_gets_the_whole_rate_and_a_burst_of_one_second() -> None
     assert run.over() == pytest.approx(RATE, abs=1)
 
 
+@pytest.mark.slow
 def test_the_unused_part_of_a_share_goes_to_the_others() -> None:
     run = Run({"greedy": 500, "greedier": 2000, "busy": 10, **MODEST})
 

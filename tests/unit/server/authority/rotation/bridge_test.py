@@ -40,6 +40,7 @@ async def test_a_dry_run_names_the_constraint_that_excludes_the_next_chain(node,
     assert (await node.change(InstallChain(chain, force=True))).rotated
 
 
+@pytest.mark.slow
 async def test_the_names_of_a_root_do_not_count_if_its_owner_has_cross_signed_it_without_them(node):
     now, names = node.clock.now(), x509.SubjectAlternativeName([x509.DNSName("ca.other")])
     old, new = Company.root(now, extensions=MESH_ONLY), Company.root(now, "Next", extensions=[(names, False)])
@@ -68,6 +69,7 @@ async def test_unreadable_constraints_are_not_said_to_exclude_granted_names(node
     assert "granted names" not in caught.value.detail
 
 
+@pytest.mark.slow
 async def test_undo_does_without_a_cross_signature_that_fails_the_proof(node, company):
     first = active(node)
     await install(node, company)

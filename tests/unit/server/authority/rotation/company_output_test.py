@@ -47,6 +47,7 @@ def edited(pem, old, new):
     return Block("CERTIFICATE", base64.b64encode(der.replace(old, new)).decode()).pem
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("terms", "warning"),
     [
@@ -161,6 +162,7 @@ async def test_a_part_that_cannot_be_read_is_named(node, company):
     assert "in PEM" not in refused.value.detail
 
 
+@pytest.mark.slow
 async def test_the_output_of_vault_is_read_in_each_format(node, company):
     pems = [company.sign(await csr(node)), company.pem]
     own, root = (each.strip() for each in pems)

@@ -50,6 +50,7 @@ def test_roots_beyond_the_longest_chain_leave_through_the_roots_between():
     assert leaving(state, [state.roots[0]], NOW) == [state.roots[0]]
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("seed", range(10))
 def test_the_cross_signers_are_the_roots_that_accept_a_leaf_on_any_later_day(seed):
     chance = random.Random(seed)

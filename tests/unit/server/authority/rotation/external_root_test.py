@@ -95,6 +95,7 @@ async def test_a_csr_that_waits_gets_another_subject_and_keeps_its_key(node, com
     assert apply(node.state, late)[1].reason is Reason.INVALID
 
 
+@pytest.mark.slow
 async def test_leaves_verify_under_the_company_root_and_the_former_one(node, company):
     issuing = company.below()
     chain = (issuing.sign(await csr(node), pathlen=1), issuing.pem, company.pem)
@@ -121,6 +122,7 @@ async def test_leaves_verify_under_the_company_root_and_the_former_one(node, com
     assert stored.effect is Effect.STORE
 
 
+@pytest.mark.slow
 async def test_a_renewal_keeps_the_bundle_and_erases_the_former_key(node, company):
     await install(node, company)
     first, bundle, secrets = active(node), pem_bundle(node.state), {*sealed_values(node.state).values()}
@@ -141,6 +143,7 @@ async def test_a_renewal_keeps_the_bundle_and_erases_the_former_key(node, compan
     assert secrets & {*sealed_values(node.state).values()} == {node.state.sealed_hmac_key, former.sealed_key}
 
 
+@pytest.mark.slow
 async def test_the_company_may_sign_the_same_csr_again(node, company):
     request = await csr(node)
     short, long = company.sign(request, days=30), company.sign(request, days=300)
@@ -213,6 +216,7 @@ WRONG = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("renewal", [False, True])
 async def test_a_wrong_chain_changes_nothing(node, company, renewal):
     if renewal:
@@ -264,6 +268,7 @@ async def test_people_are_asked_months_before_the_chain_ends_and_no_leaf_outlive
     assert (await refusals(node), node.authority.degraded) == ([], ())
 
 
+@pytest.mark.slow
 async def test_an_expired_intermediate_does_not_prevent_a_generated_root(node, company):
     await install(node, company, days=10, pathlen=0)
     await passes(node, 11 * DAY)
@@ -281,6 +286,7 @@ async def test_auto_rotate_leaves_the_company_root_alone(node, company):
     assert [root.pem for root in node.state.roots] == [company.pem]
 
 
+@pytest.mark.slow
 async def test_with_room_in_the_chain_rotate_and_undo_keep_every_root_working(node, company):
     await install(node, company.below(), company.pem, pathlen=1)
     for request in (UndoRotation, UndoRotation, RotateRoot):
@@ -295,6 +301,7 @@ async def test_with_room_in_the_chain_rotate_and_undo_keep_every_root_working(no
     assert active(node).pem == company.pem
 
 
+@pytest.mark.slow
 async def test_a_second_rotation_waits_for_the_removal_of_a_root_without_room(node, company):
     await install(node, company, pathlen=1)
     await node.change(RotateRoot())
@@ -302,6 +309,7 @@ async def test_a_second_rotation_waits_for_the_removal_of_a_root_without_room(no
     assert "wait until that root is removed" in (await node.change(RotateRoot(dry_run=True))).faults[0]
 
 
+@pytest.mark.slow
 async def test_without_room_the_answers_say_what_the_company_must_do(node, company):
     first = active(node)
     assert "ask for a path length" in (await install(node, company, pathlen=0)).warnings[1]
@@ -318,7 +326,7 @@ async def test_without_room_the_answers_say_what_the_company_must_do(node, compa
     assert await refusals(node) == []
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("history", ["next root", "two rotations", "one rotation"])
 async def test_a_listed_root_can_always_return(node, company, history):
     await install(node, company, pathlen=2)
@@ -339,6 +347,7 @@ async def test_a_listed_root_can_always_return(node, company, history):
     assert (planned.warnings, planned.rotation.chain_certificates) == (done.warnings, done.rotation.chain_certificates)
 
 
+@pytest.mark.slow
 async def test_undo_does_without_a_cross_signature_whose_names_the_chain_excludes(node, company):
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(URI), x509.DNSName("ca.other")])
     own = Company.root(company.now, "Own", extensions=[(names, False)])
@@ -360,6 +369,7 @@ async def test_a_refusal_names_every_certificate_without_room(node, company):
         await node.change(RotateRoot())
 
 
+@pytest.mark.slow
 async def test_a_chain_that_ends_soon_or_earlier_gets_a_warning(node, company):
     plans = [await install(node, company, days=days) for days in (30, 400, 200)]
 
@@ -367,6 +377,7 @@ async def test_a_chain_that_ends_soon_or_earlier_gets_a_warning(node, company):
     assert "The intermediate is CN=pri-" in plans[1].effects[-1]
 
 
+@pytest.mark.slow
 async def test_leaves_drop_the_company_chain_with_the_cross_signature(node, company):
     await install(node, company.below(), company.pem)
     await node.change(RotateRoot())
@@ -393,6 +404,7 @@ async def test_the_intermediate_needs_key_usage_and_a_higher_ca_without_it_is_a_
     assert any("SPIFFE libraries" in each for each in done.warnings)
 
 
+@pytest.mark.slow
 async def test_a_common_name_that_only_java_rejects_is_a_warning(node, company):
     policy = company.below(extensions=[(x509.NameConstraints([x509.DNSName(TRUST_DOMAIN)], None), True)])
     assert "Java" not in str((await install(node, policy, company.pem)).warnings)
@@ -402,6 +414,7 @@ async def test_a_common_name_that_only_java_rejects_is_a_warning(node, company):
         assert sum("Java takes for a host name" in each for each in (await node.change(request)).warnings) == 1
 
 
+@pytest.mark.slow
 async def test_the_company_can_cross_sign_the_next_root_itself(node, company):
     await install(node, company, pathlen=0)
     following = Company.root(company.now, "Root 2")
@@ -417,6 +430,7 @@ async def test_the_company_can_cross_sign_the_next_root_itself(node, company):
     assert (active(node).pem, await refusals(node)) == (own["RootCert"], [])
 
 
+@pytest.mark.slow
 async def test_a_prolonged_company_root_needs_no_cross_signature(node, company):
     await install(node, company, pathlen=0)
     prolonged = Company.root(company.now, key=company.key, days=7000)
@@ -425,7 +439,7 @@ async def test_a_prolonged_company_root_needs_no_cross_signature(node, company):
     assert (active(node).pem, await refusals(node)) == (prolonged.pem, [])
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_renewed", [False, True])
 async def test_a_stolen_intermediate_is_never_accepted_again(node, company, is_renewed):
     issuing, other = company.below(), Company.root(company.now, "Root 2")
@@ -462,6 +476,7 @@ async def test_a_stolen_intermediate_is_never_accepted_again(node, company, is_r
     assert await refusals(node) == []
 
 
+@pytest.mark.slow
 async def test_the_key_of_an_own_root_can_go_offline(node):
     company = Company.root(node.clock.now(), **uris(URI))
     await node.configure({"PrivateKey": pkcs8_pem(company.key).reveal(), "RootCert": company.pem})
@@ -470,6 +485,7 @@ async def test_the_key_of_an_own_root_can_go_offline(node):
     assert await refusals(node) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_chain", [False, True])
 async def test_root_cert_needs_the_uri_or_the_setting(node, company, is_chain):
     def config(name, **terms):
@@ -490,6 +506,7 @@ async def test_root_cert_needs_the_uri_or_the_setting(node, company, is_chain):
     assert (await node.configure({"LeafCertTTL": "24h"})).warnings == ()
 
 
+@pytest.mark.slow
 async def test_a_new_certificate_uses_the_stored_key(node):
     await node.configure(operator_root("ec-384"))
     prolonged = operator_root("ec-384", days=7000)["RootCert"]

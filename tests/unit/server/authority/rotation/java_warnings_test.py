@@ -28,6 +28,7 @@ WITH_CPS = policy("https://pki.example.com/cps", critical=True)
 QUALIFIER = "has critical Certificate Policies with a qualifier"
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("root", "issuing", "own", "warning"),
     [

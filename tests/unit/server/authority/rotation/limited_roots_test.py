@@ -47,6 +47,7 @@ async def test_a_root_with_a_path_length_allows_only_rotations_that_fit():
     assert any("limits the path length to 1" in each for each in adopted.warnings)
 
 
+@pytest.mark.slow
 async def test_a_root_that_only_go_rejects_is_refused_but_can_be_renewed_and_left():
     """An earlier release may have adopted such a root for a mesh without Go."""
     clock = ManualClock()

@@ -253,6 +253,7 @@ async def test_a_root_that_was_withdrawn_at_level_2_is_judged_by_its_chains(node
     assert not terms_of(node.state, company.pem).never
 
 
+@pytest.mark.slow
 async def test_no_order_of_restores_undoes_the_latest_withdrawal_or_return(node, company):
     states = [node.state]
     for _ in range(2):

@@ -240,6 +240,7 @@ async def test_a_rotation_back_reuses_the_listed_root() -> None:
         assert set(accepted_by(leaf, node).values()) == {None}
 
 
+@pytest.mark.slow
 async def test_rotations_back_and_forth_do_not_lengthen_the_chain() -> None:
     async with leading_node() as node:
         for key in ("ec-256", "ec-384", "ec-256", "ec-384", "ec-256", "ec-384"):
@@ -249,6 +250,7 @@ async def test_rotations_back_and_forth_do_not_lengthen_the_chain() -> None:
             assert len(active(node).intermediates) <= len(node.state.roots)
 
 
+@pytest.mark.slow
 async def test_a_chain_keeps_only_the_certificates_that_openssl_needs() -> None:
     """After a return to a root, OpenSSL rejects the shortest paths. The old chain, extended, would have five."""
     async with running(build_node(FakeLog(), handshakes=True)) as node:
@@ -274,6 +276,7 @@ async def test_without_cross_signing_the_old_provider_is_not_called() -> None:
         assert why_not(leaf, old.pem, node.clock.now()) is not None
 
 
+@pytest.mark.slow
 async def test_an_expired_root_is_replaced_without_cross_signing() -> None:
     short = operator_root("ec-256", days=32)
     async with leading_node(initial_configuration(**short)) as node:
@@ -515,6 +518,7 @@ async def test_a_retry_of_an_aborted_change_gets_the_same_error(kind: type[Caser
             assert type(caught.value) is kind
 
 
+@pytest.mark.slow
 async def test_a_warning_names_the_roots_that_the_chain_does_not_reach_any_more() -> None:
     async with running(build_node(FakeLog())) as node:
         order = [active(node).id]

@@ -99,7 +99,7 @@ async def mesh() -> AsyncIterator[Mesh]:
         yield Mesh(node)
 
 
-@pytest.mark.quick(cases=3)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     "story",
     [
@@ -183,6 +183,7 @@ async def test_a_cache_shortens_its_chains_at_once(mesh: Mesh, cache: LeafCache,
         assert after.memo is not before.memo
 
 
+@pytest.mark.slow
 async def test_after_the_first_step_the_roots_stay_until_they_are_withdrawn_together(mesh: Mesh) -> None:
     await mesh.do("rotate")
     stolen = active(mesh.node)
@@ -197,6 +198,7 @@ async def test_after_the_first_step_the_roots_stay_until_they_are_withdrawn_toge
     assert len(mesh.node.state.roots) == 1
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("signs", [True, False])
 async def test_a_cache_drops_a_link_that_ends_before_its_leaf(mesh: Mesh, cache: LeafCache, signs: bool) -> None:
     await mesh.do("rotate")
@@ -254,7 +256,7 @@ async def set_clock(mesh: Mesh, days: int) -> None:
     await mesh.node.clock.advance(HOUR + 100)
 
 
-@pytest.mark.quick(cases=3)
+@pytest.mark.slow
 @pytest.mark.parametrize("story", ["undo", "undo rotate", "force"])
 @pytest.mark.parametrize("meanwhile", ["72h", "rotate"])
 async def test_commands_repair_a_year_ahead(mesh: Mesh, story: str, meanwhile: str) -> None:
@@ -331,7 +333,7 @@ async def test_a_clock_behind_removes_no_root(mesh: Mesh) -> None:
     assert len(mesh.node.state.roots) == 2
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("story", ["rotate 150 rotate", "rotate 24 rotate 24 undo"])
 async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
     for step in (*story.split(), *["24"] * 11):
@@ -343,6 +345,7 @@ async def test_doctor_finds_no_fault_on_any_day(mesh: Mesh, story: str) -> None:
             assert why_not(leaf, root.pem, now) is None
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("leaf_ttl", ["72h", "240h"])
 @pytest.mark.parametrize("story", ["company undo rotate", "rotate company undo rotate", "company rotate undo company"])
 async def test_doctor_shows_no_failure_in_the_month_after_an_undone_move(mesh: Mesh, story: str, leaf_ttl: str) -> None:

@@ -248,6 +248,7 @@ def test_damage_is_refused_wherever_it_is():
             taken_from(file)
 
 
+@pytest.mark.slow
 def test_other_records_need_no_memory():
     file = snapshot(state_bin(*[(KV, {"Key": "k", "Value": bytes(50_000)})] * 600))
     tracemalloc.start()
@@ -260,7 +261,7 @@ def test_other_records_need_no_memory():
     assert ("keys and values", "600 in all") in takeover.left_out
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "said"),
     [

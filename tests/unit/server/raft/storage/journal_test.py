@@ -570,6 +570,7 @@ class Run:
         self.journal.sync()
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(steps=STEPS, torn=st.floats(0, 1))
 def test_a_power_loss_leaves_a_durable_or_a_later_state(steps: list[tuple[str, int]], torn: float) -> None:

@@ -317,6 +317,7 @@ def test_what_does_not_exist_cannot_be_changed(command: ACLCommand):
     assert refused(with_acls(), command) is Reason.NO_SUCH_LOGIN
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [1, 2])
 def test_the_indexes_equal_a_scan_after_any_commands_restores_and_loads(level):
     chance = random.Random(seeded(level))

@@ -3,6 +3,7 @@
 import gc
 import weakref
 
+import pytest
 from msgspec.structs import replace
 
 from caserver.server.state.machine.codec import decode_state, encode_state
@@ -41,6 +42,7 @@ def test_a_state_is_hidden_while_it_is_restored():
     assert visited(applied(initialized(), *pieces).restoring.state) == 0
 
 
+@pytest.mark.slow
 def test_a_state_that_commands_have_changed_is_hidden():
     machine = CAStateMachine(fleet())
     for _ in range(300):
@@ -49,6 +51,7 @@ def test_a_state_that_commands_have_changed_is_hidden():
     assert visited(machine.state) < 100
 
 
+@pytest.mark.slow
 def test_a_hidden_state_is_freed():
     state = decode_state(b"".join(encode_state(fleet())))
     hosts = weakref.ref(state.acl.hosts)

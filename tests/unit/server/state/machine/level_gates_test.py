@@ -44,6 +44,7 @@ def members_set(value, before):
             yield from members_set(item, None)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("part", range(PARTS))
 @pytest.mark.parametrize("level", range(1, HIGHEST_LEVEL))
 def test_no_command_sets_a_member_of_a_later_level(level, part):

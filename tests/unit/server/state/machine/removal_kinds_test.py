@@ -76,6 +76,7 @@ def removed(state):
     return {(kind, each) for kind, names in kinds.items() for each in names or ()}
 
 
+@pytest.mark.slow
 def test_a_removed_object_stays_away_after_two_restores():
     chance, earlier, tried = random.Random(0), [], set()
     for before, _, state in varied_steps(HIGHEST_LEVEL, runs=slice(None, None, 3)):
@@ -94,6 +95,7 @@ def test_a_removed_object_stays_away_after_two_restores():
 
 
 # The roots and the bars have their own limits and tests. Only a restore adds used join tokens, and it drops the expired ones.
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     "kind", sorted(KINDS.keys() - {"roots", "given_roots", "bars", "hosts_since", "used_join_tokens"})
 )
