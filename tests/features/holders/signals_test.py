@@ -191,6 +191,8 @@ async def test_a_scrape_does_not_wait_for_a_server_that_hangs():
         before, hangs = await scrape(fleet), asyncio.Event()
 
         class Hanging:
+            node = fleet.world.hop.servers["n2"].node
+
             async def execute(self, *_):
                 hangs.set()
                 await asyncio.Event().wait()
