@@ -51,6 +51,7 @@ TESTS = {
     "caserver/*machine* caserver/*/bars.py caserver/*/jwt_check.py": "sim/machines* e2e/machines* e2e/production*",
     "caserver/server/state/*": "contract/server/state/machine/levels* unit/server/state/machine/level_gates*",
     "caserver/server/acl/* caserver/*/access/* caserver/*join* caserver/*login*": "features/acl features/hosts features/logins features/machines",
+    "caserver/server/acl/* caserver/server/api/* caserver/server/operations/*": "contract/server/api/routes/acl_table*",
     "caserver/health/* caserver/server/api/checks/*": "features/health",
     "caserver/server/authority/rotation/* caserver/cli/ca/*": "features/rotation features/machines",
     "caserver/server/authority/grants/*": "features/grants",

@@ -46,7 +46,7 @@ class Halves:
     """Applies ``--half``, ``--whole`` and ``--programs``."""
 
     def __init__(self, config: pytest.Config) -> None:
-        config.addinivalue_line("markers", "slow: takes more than 0.2 s of processor time")
+        config.addinivalue_line("markers", "slow: takes more than 0.1 s of processor time")
         config.addinivalue_line("markers", "program: is short, but needs a program that scripts/programs.sh installs")
         config.addinivalue_line("markers", "quick(cases): runs by default; with cases, only that many of its cases do")
 

@@ -35,7 +35,7 @@ def nodes_for(seed: int) -> int:
     return 5 if seed % 3 == 0 else 3
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_faults_break_no_invariant_and_runs_are_repeatable(seed: int):
     first = simulate(seeded(seed), steps=STEPS, nodes=nodes_for(seed))

@@ -253,6 +253,7 @@ async def test_a_token_replaces_one_with_the_same_permissions_and_another_date(r
     assert kept(tmp_path) == {}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("flags", "is_marked", "count"),
     [

@@ -98,6 +98,7 @@ def test_a_path_in_a_sentence_is_no_command(path):
     assert resolved(translated(f"cannot read {path}; {LONG}.")) == f"cannot read {path}; {SHORT}."
 
 
+@pytest.mark.slow
 def test_a_translated_sentence_has_short_names_or_its_own_words():
     for words in names_in_messages():
         sentence = f"run `{words} -x`, or caserver {words}."

@@ -134,6 +134,7 @@ def test_tokens_of_hosts_and_logins_are_only_counted(capsys: Capture) -> None:
     assert len(answered(capsys, "tokens -all", tokens)[0].splitlines()) == 5
 
 
+@pytest.mark.slow
 async def test_every_command_of_a_day_prints_short_names_or_only_json(
     capsys: Capture, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -8,6 +8,8 @@ from collections.abc import Collection
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from caserver.pki.certificates import describe
 from tests.contract.recordings import RUNS
 from tests.testkit.api.world import CLUSTER_ID, Response, World, running
@@ -96,6 +98,7 @@ async def test_each_spelling_of_a_key_has_the_recorded_effect() -> None:
             assert (leaf.not_after - leaf.not_before) / 3600 == hours
 
 
+@pytest.mark.slow
 async def test_a_leaf_verifies_under_the_active_root_and_every_earlier_one() -> None:
     recorded = RUNS["c03-chain-verification"]["results"]
     stages = ("after R1", "after R2", "after R3")

@@ -96,6 +96,7 @@ SPECIAL_ROOTS: list[tuple[str, str | None]] = [
 ]
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize(("pem", "reason"), SPECIAL_ROOTS)
 def test_the_extensions_of_a_root_are_enforced(pem: str, reason: str | None):
     failures = prove([Cell("x", Credentials(mesh.leaf(pem, "ec-256"), KEY), (pem,))], NOW)

@@ -481,6 +481,7 @@ READS = [
 ]
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize(("method", "path"), [*WRITES, *READS])
 async def test_a_namespace_is_refused(world: World, method: str, path: str) -> None:
     before = world.log.state

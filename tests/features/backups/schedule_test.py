@@ -140,6 +140,7 @@ async def test_leaves_proofs_logins_and_a_restart_cause_no_backup(tmp_path):
     assert (rig.log.state.ledger.leaf_count, files(tmp_path)) == (1, before)
 
 
+@pytest.mark.slow
 async def test_a_loop_of_changes_causes_few_backups_and_pushes_out_no_history(tmp_path):
     async with started(tmp_path) as rig:
         rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, interval=100, retain=4))

@@ -99,6 +99,7 @@ async def test_a_quiet_partnership_writes_nothing_and_a_cluster_without_one_has_
     assert "X-Caserver-Bundles" not in (await get(alone.world, ROOTS)).headers
 
 
+@pytest.mark.slow
 async def test_a_withdrawn_root_goes_and_no_new_cluster_of_the_partner_brings_it_back(net):
     us, eu = await net.pair()
     backup, stolen = await eu.backup(), await withdraw_active(eu)
@@ -129,6 +130,7 @@ async def test_a_root_that_the_partner_loses_in_a_restore_stays_while_its_leaves
     assert us.foreign_roots == eu.roots
 
 
+@pytest.mark.slow
 async def test_no_root_of_our_backup_counts_as_lost_in_a_restore_of_the_partner(net):
     us, eu = await net.pair()
     theirs = await eu.backup()
@@ -190,6 +192,7 @@ async def test_the_servers_of_a_partner_are_learned(net):
     assert (us.foreign_roots, await us.problems()) == (eu.roots, {})
 
 
+@pytest.mark.slow
 async def test_a_change_of_the_secret_waits_for_the_partner_which_then_refuses_the_old_secret(net):
     us, eu = await net.pair()
     old, new = secret("eu"), secret("next")
@@ -315,6 +318,7 @@ async def test_a_repeated_addition_acts_once(net):
     assert read(answer)["Partner"]["TrustDomain"] == eu.domain
 
 
+@pytest.mark.slow
 async def test_a_removed_partner_stays_removed_through_restores(net):
     us, eu = await net.pair()
     with_partner = await us.backup()
@@ -463,6 +467,7 @@ async def test_a_withdrawal_ends_the_roots_that_a_restore_has_lost(net):
     assert us.foreign_roots == eu.roots
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("uri", "is_usable"), [("urn:example:pki", True), ("https://pki.example/%zz", False)])
 async def test_a_withdrawal_arrives_even_if_the_new_root_is_unusable(net, uri, is_usable):
     us, eu = await net.pair()
@@ -533,6 +538,7 @@ async def test_a_repeated_withdrawal_ends_a_lost_root_when_the_partners_hosts_ha
     assert us.foreign_roots == new.roots
 
 
+@pytest.mark.slow
 async def test_a_file_need_not_follow_our_jwt_keys(net):
     us, eu = await net.cluster("us"), await net.cluster("eu")
     await us.do("jwt-issuer")
@@ -546,6 +552,7 @@ async def test_a_file_need_not_follow_our_jwt_keys(net):
     assert await us.problems() == {}
 
 
+@pytest.mark.slow
 async def test_hosts_keep_a_withdrawal_that_both_clusters_have_lost(net):
     async def host_after(held, side):
         answer = json.dumps(await side.bundles(Services=["web"]))

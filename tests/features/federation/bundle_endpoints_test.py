@@ -320,6 +320,7 @@ async def test_a_fetch_from_a_replaced_source_is_not_stored(net):
     assert (state, type(result)) == (us.state, Refused)
 
 
+@pytest.mark.slow
 async def test_a_bundle_that_keeps_changing_is_fetched_less_often(net):
     us, asked = await net.cluster("us"), []
 

@@ -219,6 +219,7 @@ async def omitted_by_a_former_root(world):
     return root
 
 
+@pytest.mark.slow
 async def test_a_leaf_that_is_under_way_when_the_obstacle_goes_is_outdated(world):
     root = await omitted_by_a_former_root(world)
     world.log.hold(IssueLeaves)
@@ -234,6 +235,7 @@ async def test_a_leaf_that_is_under_way_when_the_obstacle_goes_is_outdated(world
     assert (await signing).results[0].revision == OUTDATED
 
 
+@pytest.mark.slow
 async def test_holders_get_an_omitted_name_when_its_obstacle_goes(world):
     root = await omitted_by_a_former_root(world)
     before = await announced(world)

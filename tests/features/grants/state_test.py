@@ -56,6 +56,7 @@ def test_a_freed_name_is_remembered_as_long_as_earlier_leaves_live():
     assert [len(applied(state, ExpireLeaves(NOW + each)).grants.freed) for each in (900, 901)] == [1, 0]
 
 
+@pytest.mark.slow
 def test_only_the_latest_renewals_are_kept():
     state = STATE
     for number in range(RENEWALS_MAX + 1):

@@ -17,6 +17,7 @@ from tests.testkit.api.revoking import read
 from tests.testkit.doubles.fakes import settle
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("query", ["", "?try&details"])
 async def test_the_route_starts_no_census_during_a_rotation(site, query):
     await site.fleet.agent("web-1")
@@ -68,7 +69,7 @@ async def test_an_idle_server_rarely_counts_its_holders():
         assert site.world.node.surveyor.taken == 1
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "orders", [None, {"finish": ""}, {"hold": ""}], ids=["by a command", "by the leader", "on hold"]
 )

@@ -30,6 +30,7 @@ from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.scripted import scripted_server
 
 
+@pytest.mark.quick(cases=1)
 async def test_a_healthy_cluster_has_signed_a_trial_leaf(site):
     assert await site.agreed() == {}
 
@@ -63,7 +64,7 @@ async def test_failed_trials_are_pending_and_then_a_failure_until_one_succeeds(s
     assert await site.agreed() == {}
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("changes", "found"),
     [
@@ -85,6 +86,7 @@ async def test_a_server_fails_only_if_its_fault_outlasts_a_restart(site, changes
     assert (await site.run("doctor -wait=0s"))[0] == 1  # a script must not stop the next server
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("outcome", "severity", "pauses"), [(None, None, 1), (GRACE, "failure", 1), (1.0, "pending", 3)]
 )
@@ -114,6 +116,7 @@ def test_a_wrong_wait_is_refused(capsys, value):
     assert f'"{value}" for -wait: use a duration' in capsys.readouterr().err
 
 
+@pytest.mark.slow
 async def test_a_server_without_a_leader_answers(site):
     site.world.log.step_down()
     await settle()
@@ -126,7 +129,7 @@ async def test_a_server_without_a_leader_answers(site):
     assert 'code="NotChecked"' in (await get(site.world, METRICS)).text
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 async def test_a_rotation_without_cross_signing_has_one_verdict(site):
     await site.world.clock.advance(100)
     agent = await site.fleet.agent("web-1")
@@ -139,7 +142,7 @@ async def test_a_rotation_without_cross_signing_has_one_verdict(site):
     assert await site.agreed() == {"ChainsDoubtful": "warning"}
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 async def test_a_failing_reload_is_a_failure_until_its_repair(site):
     await site.world.clock.advance(100)
     agent = await site.fleet.agent("web-1")
@@ -154,6 +157,7 @@ async def test_a_failing_reload_is_a_failure_until_its_repair(site):
     assert await site.agreed() == {}
 
 
+@pytest.mark.slow
 async def test_every_signal_learns_of_a_holder_that_would_block_a_revocation(site):
     await site.world.clock.advance(100)
     assert await site.agreed() == {}
@@ -237,6 +241,7 @@ async def test_a_leader_with_a_hanging_disk_does_not_blame_the_network():
         assert await site.agreed() == {"LogStalled": "failure"}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("days", "found"),
     [(31, {}), (29, {"ExpiresLater": "warning"}), (6, {"ExpiresSoon": "failure"}), (0.5, {"ExpiresNow": "failure"})],
@@ -274,6 +279,7 @@ async def test_before_the_end_of_an_upgrade_a_follower_takes_a_new_outage_for_pe
         assert (await site.of_route())["ProviderUnavailable"] == "pending"
 
 
+@pytest.mark.slow
 async def test_before_the_end_of_an_upgrade_the_fault_of_one_follower_does_not_hide_that_of_another():
     async with site_of("n2", releases=FORMER) as site:
         site.provider.failures["check_credentials"] = REFUSED
@@ -282,6 +288,7 @@ async def test_before_the_end_of_an_upgrade_the_fault_of_one_follower_does_not_h
         assert sorted(re.findall(r"(n\d) could not sign", str(await site.checks()))) == ["n2", "n3"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("node", ["n1", "n2"])
 async def test_before_the_end_of_an_upgrade_every_server_shows_a_lasting_failure(node):
     async with site_of(node, releases=FORMER) as site:
@@ -350,6 +357,7 @@ async def after_the_grace(site):
     return await site.while_time_passes(site.of_route())
 
 
+@pytest.mark.slow
 async def test_a_leader_whose_reads_fail_is_pending_and_then_a_failure():
     async with site_of() as site:
         await site.checks()  # makes the first trial
@@ -424,6 +432,7 @@ async def test_a_follower_that_catches_up_does_not_blame_the_network():
         assert await site.while_time_passes(site.of_route()) == {"ServerBehind": "pending"}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("node", ["n1", "n2"])
 @pytest.mark.parametrize("options", [{}, {"releases": FORMER}], ids=["level 5", "level 4"])
 async def test_a_slow_rotation_in_vault_is_one_warning(node, options):
@@ -453,6 +462,7 @@ async def test_a_token_that_cannot_be_renewed_expires_soon_only_in_its_last_week
         assert await site.of_command("doctor") == {"VaultTokenExpiring": "failure", code: "failure"}
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("is_connected", "last"), [(True, "failure"), (False, "pending")])
 async def test_only_the_third_look_ends_a_grace_and_never_that_of_a_fault_with_an_age(site, is_connected, last):
     site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, connected=is_connected)
@@ -464,6 +474,7 @@ async def test_only_the_third_look_ends_a_grace_and_never_that_of_a_fault_with_a
     assert seen == ["pending", "pending", last]
 
 
+@pytest.mark.slow
 async def test_a_renewal_that_is_due_during_a_short_outage_is_pending():
     async with site_of() as site:
         now = site.world.clock.now().timestamp()

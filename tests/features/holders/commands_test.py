@@ -68,12 +68,14 @@ async def test_dry_runs_and_doctor_name_the_blockers_until_they_are_dismissed(ru
     assert (await findings(run), "2 verified, 3 gone" in await run("holders")) == ([], True)
 
 
+@pytest.mark.slow
 async def test_doctor_warns_of_a_closed_port(fleet, run):
     await fleet.checked("db-1", "db", extra={"PortClosed": True}, confirms=False)
 
     assert [check["IsWarning"] for check in await findings(run) if "db-1" in check["Result"]] == [True]
 
 
+@pytest.mark.slow
 async def test_another_protocol_is_shown_as_unverified_and_not_as_a_failure(fleet, run):
     await fleet.checked("db-1", "db", extra={"OtherProtocol": True}, confirms=False)
 
@@ -133,6 +135,7 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
     assert "Finished" in await run("holders -wait -skip-away")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("service", "state"), [("web", "ok"), ("billing", "failing")])
 async def test_a_machine_is_not_ok_without_a_leaf(world, run, service, state):
     async def shown():

@@ -52,6 +52,7 @@ async def test_a_revocation_waits_for_a_holder_that_has_failed_before_the_restar
     assert await fleet.run_for(100) is not None
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("obstacle", "kept"), [("", []), ("Loading", []), ("WriteFailed", ["WriteFailed"])])
 async def test_only_the_last_report_counts(fleet, web, obstacle, kept):
     await web.report(Obstacle=obstacle)
@@ -98,6 +99,7 @@ async def test_a_service_that_was_refused_does_not_count_as_removed(fleet, web):
     assert await unskipped(fleet) == ["NoLeaf"]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("had_leaf", [True, False])
 async def test_the_refusal_of_an_agent_without_its_state_lasts_as_long_as_the_leaf(fleet, web, had_leaf):
     web.obstacle = ""
@@ -163,6 +165,7 @@ async def test_a_client_that_cannot_report_takes_over_only_from_a_silent_agent(f
     assert await unskipped(fleet) == []
 
 
+@pytest.mark.slow
 async def test_a_revoked_host_leaves_no_trace_by_its_failure(fleet, web):
     await fleet.finish(host="web-1")
     assert await fleet.run_for(100) is not None

@@ -72,6 +72,7 @@ async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(
     assert "Finished: no holder is known to be behind." in fleet.told[-1]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("other", ["only writes", "cannot report", "partner", "unknown"])
 async def test_the_chains_fail_while_a_holder_has_not_confirmed_the_new_root(fleet, run, other):
     await fleet.agent("web-1")

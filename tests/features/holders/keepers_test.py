@@ -70,7 +70,7 @@ async def test_a_restore_does_not_revive_a_dismissal(fleet, has_called):
     assert (await fleet.survey())["Gone"] == (not has_called)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
 async def test_a_call_from_another_address_ends_an_excusal(fleet, flags):
     receipts = fleet.world.node.receipts

@@ -45,6 +45,7 @@ def test_a_repeated_refusal_changes_nothing():
     assert not changes(changes({}, refusal), replace(refusal, at=1060.0, not_after=1240), now=1060)
 
 
+@pytest.mark.slow
 def test_a_caller_with_many_names_displaces_only_its_own_failures():
     flood = [replace(FAILED, holder=f"token t on name-{number}", at=800.0) for number in range(FAILURES_MAX + 5)]
     stored = changes({}, *flood)

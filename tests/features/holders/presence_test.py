@@ -192,6 +192,7 @@ async def test_a_holder_that_is_gone_is_counted_until_it_calls_again(fleet, way)
     assert await blockers(fleet) == [("host web-1", "Away")]
 
 
+@pytest.mark.slow
 async def test_a_dismissal_spares_the_connected_process_and_ends_with_the_leaf(fleet):
     former = await fleet.checked("web-1")
     await fleet.stop(former)
@@ -206,6 +207,7 @@ async def test_a_dismissal_spares_the_connected_process_and_ends_with_the_leaf(f
     assert not fleet.state.dismissed
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("query", "status"),
     [
@@ -255,6 +257,7 @@ async def test_a_refused_service_fails_until_its_agent_drops_it(fleet):
     assert (await blockers(fleet), (await fleet.survey())["Unverified"]["Total"]) == ([], 0)
 
 
+@pytest.mark.slow
 async def test_vanished_machines_are_only_counted_and_are_dismissed_together(fleet):
     world = fleet.world
     await machines.set_up(world)

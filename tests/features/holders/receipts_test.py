@@ -55,6 +55,7 @@ async def test_a_loop_evicts_only_its_own_receipts(names, level):
         assert servers.window() == 30
 
 
+@pytest.mark.slow
 async def test_holders_stay_known_when_a_loop_fills_the_ledger_and_a_server_restarts():
     async with cluster() as world:
         servers = Servers(world)
@@ -67,6 +68,7 @@ async def test_holders_stay_known_when_a_loop_fills_the_ledger_and_a_server_rest
         assert (len(census.behind["db"]), list(census.behind["web"]), census.doubt()) == (len(HONEST), [LOOP], "")
 
 
+@pytest.mark.slow
 async def test_a_loop_does_not_hide_a_leaf_whose_receipt_is_lost():
     async with cluster() as world:
         servers = Servers(world)
@@ -120,6 +122,7 @@ async def test_leaves_that_vault_did_not_sign_are_not_live_and_have_no_holder():
         assert (await node.view.receipts.census(node.state)).doubt() == ""
 
 
+@pytest.mark.slow
 async def test_reports_reach_the_other_server_in_pages_and_after_its_restart():
     async with cluster(4) as world:
         servers, holders = Servers(world, most=10 * PAGE), [f"address 192.0.2.{number}" for number in range(PAGE + 200)]

@@ -138,6 +138,7 @@ async def test_an_unfinished_write_loses_only_its_own_records(machine, zeros):
         assert await machine.holders() == ("abc" if end == len(whole) else "ab")
 
 
+@pytest.mark.slow
 async def test_damage_before_the_last_block_discards_the_file_with_a_warning(machine):
     await machine.store("a")
     first = machine.content

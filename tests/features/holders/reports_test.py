@@ -46,6 +46,7 @@ def test_every_reason_has_a_problem_and_a_remedy():
     assert set(WORDS) == {*Obstacle, *Reason}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("leader", ["n1", "n2"])
 async def test_confirmed_holders_need_no_timer(leader):
     async with fleet_of(dev=False, leader=leader) as fleet:
@@ -297,6 +298,7 @@ async def test_a_holder_that_force_has_just_cut_off_is_not_moving(fleet, reports
     )
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("days", "risk"), [(0, "it may still trust a withdrawn root"), (4, "its leaf will expire")])
 async def test_a_failing_program_with_unknown_roots_may_accept_the_thief(fleet, days, risk):
     await fleet.agent("web-1")
@@ -390,7 +392,7 @@ async def test_holders_from_after_the_backup_get_the_routine_window(fleet):
     assert (report["RootIDs"], report["Confirmed"], 30 <= seconds < 32) == ([], 1, True)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("has_run", [False, True])
 async def test_a_stopped_host_is_named_although_the_backup_lacks_its_leaf(fleet, has_run):
     key, agent = new_key(), await fleet.agent("web-1")

@@ -156,6 +156,7 @@ async def test_an_agent_that_is_away_before_its_first_report_is_awaited(fleet, h
     assert await fleet.run_for(100) is not None
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("hours", [-1000, 72, 1000])
 async def test_a_wrong_clock_at_the_start_hides_no_agent(fleet, hours):
     await fleet.stop(await fleet.checked("web-1"))

@@ -156,6 +156,7 @@ async def test_renewals_logins_and_new_hosts_cause_no_census(fleet):
     assert datetime.fromisoformat(found["Hosts"][0]["LastContact"]) == fleet.world.clock.now()
 
 
+@pytest.mark.slow
 async def test_a_stopped_host_causes_a_census_a_minute_and_leaves_with_its_deletion(fleet):
     stopped = await fleet.agent("web-1")
     await rotate(fleet)

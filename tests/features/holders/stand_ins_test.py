@@ -61,6 +61,7 @@ async def test_the_latest_call_in_the_state_counts(fleet):
     assert await blockers(fleet) == (["host web-1"], False)
 
 
+@pytest.mark.slow
 async def test_the_result_names_a_skipped_agent_without_a_first_report(fleet):
     await unreported(fleet)
     await fleet.pass_time(QUIET)
@@ -71,6 +72,7 @@ async def test_the_result_names_a_skipped_agent_without_a_first_report(fleet):
     assert "host web-1" in dict(names((await fleet.status())["Skipped"]))
 
 
+@pytest.mark.slow
 async def test_the_dismissal_of_an_agent_without_a_first_report_outlasts_the_withdrawal(fleet):
     await unreported(fleet)
     await fleet.pass_time(QUIET)

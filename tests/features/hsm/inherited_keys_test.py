@@ -238,7 +238,7 @@ async def backed_up(directory, log):
         yield lambda request: built.node.leader.execute(Caller(), request), clock, module.token
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [3, HIGHEST_LEVEL])
 async def test_a_key_stays_until_a_backup_names_its_successor(tmp_path, level):
     directory, log = tmp_path / "backups", log_with(CAState(raised_to=level))

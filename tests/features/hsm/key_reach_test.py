@@ -236,6 +236,7 @@ async def test_a_late_failure_of_the_former_key_moves_no_leader(three):
     assert (three.leader, "KeyUnreachable" in three["n1"].codes) == ("n1", False)
 
 
+@pytest.mark.slow
 async def test_a_first_start_with_a_token_for_each_server_does_not_fill_the_device(three):
     await three.start("pkcs11", separate=["n2", "n3"])
 

@@ -85,6 +85,7 @@ async def test_no_key_of_the_ca_is_in_the_state(lab, company):
     )
 
 
+@pytest.mark.slow
 async def test_a_change_of_the_provider_keeps_the_shared_settings_and_drops_the_others(builtin):
     shared = {"LeafCertTTL": "24h", "LeafDNSNames": "{service}.mesh.internal", "PrivateKeyBits": 384}
     await builtin.update(**operator_root("ec-384"), **shared)
@@ -128,6 +129,7 @@ async def test_undo_crosses_the_providers(builtin):
     assert (builtin.label, await builtin.signs()) == (label, 2)
 
 
+@pytest.mark.slow
 async def test_auto_rotate_replaces_a_generated_root(lab):
     first = lab.label
     await lab.update(AutoRotate=True, RotationPeriod="240h")
@@ -232,6 +234,7 @@ async def test_a_lost_intermediate_is_replaced_below_the_same_root_with_the_same
     assert re.fullmatch(r"CN=pri-\w+ mesh CA \w+,O=Example,C=DE", describe(active(lab.node).intermediates[0]).subject)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("with_root", [False, True])
 async def test_an_adopted_key_is_never_destroyed(lab, with_root):
     lab.token.foreign["2026"] = private_key("ec-384")
@@ -253,6 +256,7 @@ async def test_an_adopted_key_is_never_destroyed(lab, with_root):
         await lab.update(KeyLabel="2026")
 
 
+@pytest.mark.slow
 async def test_a_made_key_that_an_operator_adopts_stays(lab):
     await lab.csr()
     label = lab.node.state.pending_key.key_name.label
@@ -360,6 +364,7 @@ async def test_it_needs_level_3():
     assert not module.token.made
 
 
+@pytest.mark.slow
 async def test_a_restore_destroys_no_key_so_that_a_later_backup_works(lab):
     older, first = lab.node.state, lab.label
     await lab.node.change(RotateRoot())

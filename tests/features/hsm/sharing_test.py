@@ -78,6 +78,7 @@ async def test_only_the_leader_with_a_pin_that_has_worked_does_not_wait_for_a_sl
     ]
 
 
+@pytest.mark.slow
 def test_the_refusal_of_another_server_bars_only_that_pin():
     first, second = (Pin(DeviceSettings(Path(), "mesh", Path()), None, SeededEntropy(1)) for _ in range(2))
     with pytest.raises(ProviderUnavailable):

@@ -28,6 +28,7 @@ def members(**changes):
     } | changes
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(("claim", "send"), [("", log_in), ("run_id", join)])
 async def test_an_open_rule_works_and_is_named_until_it_is_corrected(world, run, write, claim, send):
     assert await write("create cloud", **members(MachineClaim=claim)) == []

@@ -55,6 +55,7 @@ async def test_each_write_fetches_the_keys_again(write):
     assert "only with earlier keys: the answer has status 503" in outage
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize("sends_alert", [True, False])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
 async def test_a_demand_for_a_client_certificate_is_named(write, tmp_path, version, sends_alert):

@@ -168,7 +168,7 @@ async def test_only_a_management_token_readmits(world):
     assert [refused.status, (await delete(world, "bar/unknown")).status, await ways_in(world)] == [403, 404, [403] * 3]
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("saved", ["before the method", "before the join", "after the join"])
 async def test_no_restore_lets_a_revoked_machine_in(fleet, world, saved):
     read(await put_method(world, MachineClaim=None))
@@ -338,6 +338,7 @@ async def test_a_revocation_waits_for_a_login_whose_value_is_in_a_bar_that_does_
     assert (await fleet.revoke({"host": (await fleet.host("thief")).id}))["HoldersBehind"] == 1
 
 
+@pytest.mark.slow
 async def test_a_revocation_does_not_wait_for_a_login_of_a_barred_machine(fleet, world):
     read(await put_method(world, MachineClaim="/vm"))
     token = read(await log_in(world, jwt_of(world, vm="vm-1")))

@@ -80,6 +80,7 @@ MACHINES = {
 }
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("cloud", MACHINES)
 async def test_the_example_admits_each_own_machine_and_no_stranger(world, cloud):
     await admit(world, cloud)
@@ -140,6 +141,7 @@ async def test_another_case_of_its_id_does_not_let_a_barred_azure_machine_in(wor
     assert "has barred" in (await attempt(world, azure(f"{VM}/VM1"), log_in)).text
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize(
     ("cloud", "claim"),
     [

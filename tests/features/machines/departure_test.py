@@ -33,6 +33,7 @@ async def shut_down(fleet, agent):
     read(await post(fleet.world, LEAVE, token=agent.token))
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_a_revocation_waits_for_a_stopped_machine_unless_it_has_left(fleet, has_left):
     _, _, (_, stopped) = [await machine(fleet, each) for each in ("thief", "honest", "stopped")]
@@ -94,6 +95,7 @@ async def test_a_machine_that_starts_again_is_a_holder_again(fleet):
     assert ["KeptUntil" in each for each in await hosts(fleet.world)] == [False]
 
 
+@pytest.mark.slow
 async def test_a_thief_cannot_hide_by_leaving_and_a_copied_jwt_cannot_take_the_place(fleet):
     _, thief = await machine(fleet, "vm-1")
 
@@ -143,6 +145,7 @@ async def test_nothing_else_waits_for_a_machine_that_has_left(fleet):
     assert steps_for_clients(fleet.state, 0)[-1].endswith("caserver invite -method=cloud")
 
 
+@pytest.mark.slow
 async def test_a_machine_that_has_left_does_not_hold_up_a_revocation_after_a_restore(fleet):
     key, agent = await machine(fleet, "vm-1")
     agent.token = read(await prove(fleet.world, key))["SecretID"]

@@ -136,6 +136,7 @@ async def test_machines_with_strange_or_equal_names_get_usable_names_of_their_ow
         read(await put(world, f"/v1/acl/host/{host['ID']}", {"Name": host["Name"]}))  # the check of names accepts it
 
 
+@pytest.mark.slow
 async def test_a_machine_gets_at_most_a_hundred_services(world):
     for number in range(100):
         read(await put_rule(world, service=f"s{number}"))

@@ -73,6 +73,7 @@ def test_the_signer_follows_upgrades_of_kubernetes():
     play(story, release=33)
 
 
+@pytest.mark.slow
 def test_a_kubelet_is_served_behind_a_newer_api_server():
     def story(scene):
         pods = [scene.running(kubelet=each) for each in (35, 36, 37)]
@@ -85,6 +86,7 @@ def test_a_kubelet_is_served_behind_a_newer_api_server():
     play(story, release=37)
 
 
+@pytest.mark.slow
 def test_a_request_whose_key_no_version_shows_waits():
     def story(scene):
         scene.api.serves_beta = False
@@ -240,6 +242,7 @@ def test_a_short_wait_gives_no_event():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_problem_ends_with_its_request_while_a_pod_without_a_rule_waits():
     def story(scene):
         scene.create("other/web")

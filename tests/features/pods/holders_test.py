@@ -74,6 +74,7 @@ def test_each_pod_that_is_held_back_learns_why_and_costs_no_leaf():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_new_signer_reports_a_leaf_that_its_predecessor_has_written():
     def story(scene):
         scene.api.listeners.append(lambda kind, _: kind == "MODIFIED" and [each.kill() for each in scene.signers])
@@ -117,6 +118,7 @@ def test_a_request_of_a_former_pod_with_the_same_name_gets_no_leaf():
     play(story)
 
 
+@pytest.mark.slow
 def test_the_signer_of_a_copy_with_another_name_releases_no_pod():
     def story(scene):
         pod, copy = scene.running(), scene.signers[0]

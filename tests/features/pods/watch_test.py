@@ -56,6 +56,7 @@ def test_a_new_signer_is_not_ready_with_a_silent_watch():
     play(story)
 
 
+@pytest.mark.slow
 def test_a_signer_lists_the_requests_again_after_a_410():
     def story(scene):
         scene.api.compact()

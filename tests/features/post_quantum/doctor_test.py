@@ -137,6 +137,7 @@ async def test_a_server_that_does_not_say_is_unknown():
     assert not any(each.remedy for each in (*checks, *check_signatures(found)))
 
 
+@pytest.mark.slow
 async def test_doctor_says_what_is_protected_on_the_way_there_and_back(fleet, run):
     async def protection():
         (line,) = lines(await run("doctor", None), "signatures")
@@ -157,6 +158,7 @@ async def test_doctor_says_what_is_protected_on_the_way_there_and_back(fleet, ru
     assert (await protection()).startswith("not post-quantum: the active root is classical")
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("command", ["doctor", "connect ca doctor", "status"])
 async def test_a_server_without_mldsa_gets_a_warning_while_such_a_root_is_listed(fleet, run, libraries, command):
     await to_mldsa(fleet)

@@ -58,6 +58,7 @@ def key_in(source):
     return key_of(leaf.chain_pem) if (leaf := source.identities.leaves.get("web")) else None
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("before", "meanwhile", "wanted"),
     [
@@ -166,6 +167,7 @@ async def test_an_identity_without_mldsa_keeps_the_leaf_from_its_agent(ca, tmp_p
                 Identity("web", source=api, timeout=0)
 
 
+@pytest.mark.slow
 @old_openssl
 async def test_a_bundle_endpoint_serves_no_bundle_without_the_mldsa_root_and_recovers(ca, tmp_path):
     clock = HurriedClock()

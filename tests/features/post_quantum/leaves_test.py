@@ -54,6 +54,7 @@ async def grant(fleet, service, key_type, query="allow-unchecked", verdicts=None
     return await with_trial(fleet, "PUT", f"{CA}/service/{service}?{query}", {"KeyType": key_type}, verdicts)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("bits", [44, 65, 87])
 async def test_roots_and_leaves_follow_the_profile_of_rfc_9881(fleet, bits):
     (web,) = fleet.holders
@@ -75,6 +76,7 @@ async def test_roots_and_leaves_follow_the_profile_of_rfc_9881(fleet, bits):
         certificate.verify_directly_issued_by(root)
 
 
+@pytest.mark.slow
 async def test_an_mldsa_csr_needs_the_key_type_of_its_service_and_a_classical_one_always_works(fleet):
     (web,) = fleet.holders
 
@@ -126,6 +128,7 @@ async def test_the_setting_alone_changes_cached_leaves_and_the_revision_in_both_
     assert seen == [(P256, None, False, False), (("mldsa", 65), "mldsa-65", True, True), (P256, None, False, False)]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("way", ["setting", "grant", "end of an exemption"])
 async def test_every_way_to_mldsa_leaves_has_a_trial(fleet, way):
     await to_mldsa(fleet)
@@ -151,6 +154,7 @@ async def test_a_wrong_grant_is_refused(fleet, key_type, text):
     assert (answer.status, text in answer.text, bool(fleet.state.grants)) == (400, True, False)
 
 
+@pytest.mark.slow
 async def test_undo_gives_chains_without_any_mldsa_and_a_return_tries_the_leaves_again(fleet):
     (web,) = fleet.holders
     await to_mldsa(fleet, LeafKeyType="mldsa-65")
@@ -193,6 +197,7 @@ async def test_a_new_cluster_can_begin_with_mldsa():
         assert key_of(fleet.state.active_root.pem) == await cached(fleet) == ("mldsa", 65)
 
 
+@pytest.mark.slow
 async def test_a_return_to_an_own_root_ends_the_setting_so_that_a_distrust_needs_no_trial(fleet):
     """``undo`` leads there if the own root was in a device, and the next root was an ML-DSA root."""
     start = fleet.world.clock.now() - timedelta(days=1)
@@ -238,6 +243,7 @@ async def test_a_server_that_lags_must_ask_again_for_a_key_of_the_former_type(fl
     assert [each.revision for each in answer.results] == [OUTDATED, OUTDATED, (await granted(fleet))["Revision"]]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("before", [(), (MLDSA, EC)])
 async def test_an_undo_warns_if_the_chain_of_the_former_root_has_mldsa(fleet, before):
     (web,) = fleet.holders

@@ -192,6 +192,7 @@ async def test_only_a_new_algorithm_needs_a_trial(fleet):
     assert trials(fleet) == 1
 
 
+@pytest.mark.slow
 async def test_another_parameter_set_and_an_undo_to_mldsa_need_a_trial(fleet):
     await fleet.agent("web-1")
     await to_mldsa(fleet)

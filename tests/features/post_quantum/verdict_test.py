@@ -52,6 +52,7 @@ def program(trial, usual=EXPIRED, forged=EXPIRED, *, schemes=ECDSA, for_certific
     return shake
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     ("usual", "forged", "verdict"),
     [

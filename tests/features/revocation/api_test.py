@@ -54,6 +54,7 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
         assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 2 * 7
 
 
+@pytest.mark.slow
 async def test_chains_are_shortened_some_seconds_before_the_root_goes(fleet):
     await fleet.host("web-1")
     seen = []
@@ -165,6 +166,7 @@ async def test_force_leaves_running_holders_their_window(fleet):
     assert (len(fleet.state.roots), report["MayWithdraw"], report["ReissueSeconds"]) == (2, False, 30)
 
 
+@pytest.mark.slow
 async def test_a_machine_that_got_another_token_has_time_to_move(fleet):
     machine = await fleet.token()
     machine.token = (await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "web"}]))["SecretID"]
@@ -236,6 +238,7 @@ async def test_a_repeated_command_continues_and_spares_a_new_host_of_that_name(f
     assert [await fleet.accepts(thief.chain), (await rebuilt.renew()).status] == [False, 200]
 
 
+@pytest.mark.slow
 async def test_a_command_whose_last_answer_was_lost_reports_the_end(fleet):
     await fleet.host("web-1")
     await fleet.revoke({"host": "web-1"})
@@ -273,6 +276,7 @@ async def test_the_next_leader_completes_the_rotation_once():
         assert not await fleet.accepts(thief.chain)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("jump", [-7200, 7200])
 async def test_a_jump_of_the_clock_neither_blocks_it_nor_cuts_a_holder_off(fleet, jump):
     async def set_clock(seconds):
@@ -310,6 +314,7 @@ async def test_a_second_theft_joins_the_unfinished_revocation(fleet):
     assert [await fleet.accepts(each.chain) for each in (first, second, honest)] == [False, False, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "flag"), [("host", "host"), ("token", "accessor-id")])
 async def test_the_leaves_of_a_deleted_holder_end_by_its_id_once(fleet, kind, flag):
     thief = await (fleet.host("web-1") if kind == "host" else fleet.token())
@@ -321,6 +326,7 @@ async def test_the_leaves_of_a_deleted_holder_end_by_its_id_once(fleet, kind, fl
     assert (await fleet.accepts(thief.chain), count(fleet, BeginRevocation)) == (False, 1)
 
 
+@pytest.mark.slow
 async def test_a_restore_brings_back_only_the_tokens_that_were_deleted_after_a_revocation(fleet):
     earlier, later = await fleet.token(), await fleet.token()
     backup = await save(fleet)
@@ -333,6 +339,7 @@ async def test_a_restore_brings_back_only_the_tokens_that_were_deleted_after_a_r
     assert [(await each.renew()).status for each in (earlier, later)] == [403, 200]
 
 
+@pytest.mark.slow
 async def test_a_copied_key_gets_no_further_leaf_even_after_a_restore(fleet):
     holder, other = await fleet.token(), await fleet.token("db")
     key, backup = holder.key, await save(fleet)
@@ -363,7 +370,7 @@ async def test_a_request_that_waits_during_the_rotation_gets_no_leaf_under_the_n
     assert (await fleet.revoke({"service": "db"}))["RootIDs"] == []  # the dropped leaf has no unknown holder
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("is_finished", [False, True])
 async def test_no_restore_brings_a_stolen_token_back(fleet, is_finished):
     thief = await fleet.token()
@@ -379,7 +386,7 @@ async def test_no_restore_brings_a_stolen_token_back(fleet, is_finished):
     assert not await fleet.accepts(thief.chain)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_a_root_of_a_company_is_never_barred(fleet, has_left):
     thief = await fleet.host("web-1")
@@ -484,6 +491,7 @@ async def test_the_expiry_below_a_company_covers_leaves_that_the_backup_lacks(fl
         assert new.state.revocation.valid_until >= fleet.state.active_root.leaf_not_after_max
 
 
+@pytest.mark.slow
 async def test_roots_stay_compromised_when_a_host_joins_their_interrupted_revocation(fleet):
     await fleet.host("web-1")
     state, now = fleet.state, int(fleet.world.clock.now().timestamp())
@@ -508,6 +516,7 @@ async def test_a_finished_revocation_begins_again_after_a_further_deletion(fleet
     assert (await fleet.accepts(thief.chain), count(fleet, BeginRevocation)) == (False, 2)
 
 
+@pytest.mark.slow
 async def test_the_refusal_says_how_to_end_a_leaf_that_is_newer_than_the_restored_backup(fleet):
     backup = await save(fleet)
     thief = await fleet.host("web-1")
@@ -522,6 +531,7 @@ async def test_the_refusal_says_how_to_end_a_leaf_that_is_newer_than_the_restore
         assert not await new.accepts(thief.chain)
 
 
+@pytest.mark.slow
 async def test_a_service_that_is_gone_is_revoked_once(fleet):
     holder = await fleet.token()
     read(await fleet.world.fetch("DELETE", f"/v1/acl/token/{holder.id}", HEADERS))

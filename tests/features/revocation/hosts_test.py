@@ -55,6 +55,7 @@ async def test_a_deleted_join_token_does_not_stand_for_its_hosts(fleet):
     assert (answer.status, "revoke each" in answer.text, len(fleet.state.roots)) == (400, True, 1)
 
 
+@pytest.mark.slow
 async def test_the_other_hosts_of_a_group_outlast_the_revocation_of_one(fleet):
     world, (_, stolen) = fleet.world, await group_of(fleet, 5, KEY, OTHER_KEY)
 

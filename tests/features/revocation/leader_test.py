@@ -37,6 +37,7 @@ async def test_one_request_suffices_even_if_its_token_ends(fleet):
         assert "Mosquitto" not in str(report["Warnings"])
 
 
+@pytest.mark.slow
 async def test_a_released_request_keeps_its_manual_steps(fleet):
     read(await fleet.ask({"host": "shop-1"}))
 
@@ -47,6 +48,7 @@ async def test_a_released_request_keeps_its_manual_steps(fleet):
     assert await fleet.run_for(10)
 
 
+@pytest.mark.slow
 async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and_shows_a_failure(fleet):
     log = fleet.world.leader_log
     roots = tuple(root.id for root in fleet.state.roots)
@@ -102,6 +104,7 @@ async def test_an_unverified_holder_is_named_and_gets_time_for_each_step(fleet, 
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["an operator", "a restore"])
 async def test_no_step_is_taken_on_hold(fleet, cause):
     await fleet.finish(host="shop-1")
@@ -120,6 +123,7 @@ async def test_no_step_is_taken_on_hold(fleet, cause):
     assert await fleet.run_for(10)
 
 
+@pytest.mark.slow
 async def test_the_result_warns_of_a_host_that_was_deleted_with_a_new_leaf(fleet):
     await fleet.finish(host="shop-1")
     await fleet.run_for(1)
@@ -135,7 +139,7 @@ async def test_an_undo_warns_that_the_revocation_goes_on(fleet):
     assert "revocation" in str(read(await put(fleet.world, "/v1/connect/ca/undo?plan"))["Warnings"])
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [1, 2], ids=["before the withdrawal", "after it"])
 async def test_a_holder_with_a_new_leaf_and_the_withdrawn_root_stays_at_risk_after_a_restart(fleet, steps):
     await fleet.finish(host="shop-1", settle="0s")
@@ -184,6 +188,7 @@ async def test_a_delivery_counts_until_the_bundle_changes(fleet):
     assert (await fleet.finish(delivered="eu.example"))["RootIDs"] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("joins", ["before the end", "after the end"])
 async def test_a_repeated_command_spares_the_host_that_has_replaced_the_thief(fleet, joins):
     await fleet.finish(host="shop-1")
@@ -197,6 +202,7 @@ async def test_a_repeated_command_spares_the_host_that_has_replaced_the_thief(fl
     assert (await fleet.finish(host=new.id))["RootIDs"]
 
 
+@pytest.mark.slow
 async def test_the_settle_time_begins_again_after_a_hold_which_needs_no_right_clock(fleet):
     await fleet.finish(host="shop-1", settle="100s")
     await fleet.run_for(3)

@@ -64,6 +64,7 @@ async def test_doctor_does_not_name_a_single_run_that_the_command_does_not_await
     assert await doctor(fleet) == ["1 confirmed, 1 only written, 0 unable to report"]
 
 
+@pytest.mark.slow
 async def test_a_single_run_with_a_withdrawn_root_stays_named_during_the_next_revocation(fleet):
     agent = await rotate(fleet)
     first_root = agent.roots[[root.active for root in fleet.state.roots].index(False)]
@@ -79,6 +80,7 @@ async def test_a_single_run_with_a_withdrawn_root_stays_named_during_the_next_re
     assert line.endswith("it still trusts a withdrawn root")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["rotate", "shorten"])
 async def test_a_link_to_a_root_that_stays_holds_up_nobody(fleet, step):
     await rotate(fleet)

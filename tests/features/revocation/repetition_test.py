@@ -112,6 +112,7 @@ async def test_a_slow_repair_keeps_the_result_for_the_repetition(fleet):
     assert (await fleet.finish(**SERVICE))["IsRepetition"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("query", "is_ambiguous"), [(SERVICE, True), ({"host": "shop-1"}, False)])
 async def test_the_result_of_a_command_that_only_continues_says_so(fleet, query, is_ambiguous):
     await fleet.finish(**query)
@@ -122,6 +123,7 @@ async def test_the_result_of_a_command_that_only_continues_says_so(fleet, query,
     assert "the skipped holders may accept the stolen leaves" in text
 
 
+@pytest.mark.slow
 async def test_the_result_of_manual_steps_says_so_too(fleet):
     read(await fleet.ask(SERVICE))
 
@@ -174,6 +176,7 @@ async def test_a_command_that_gives_up_does_not_end_a_hold(fleet):
     assert read(await fleet.ask({"blocked": "true"}))["OnHold"]
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("other", [SERVICE, {"finish": "true"}, {"skip-away": "true"}])
 async def test_giving_up_takes_no_other_parameter(fleet, other):
     assert (await fleet.ask({"blocked": "true", **other})).status == 400

@@ -147,6 +147,7 @@ async def test_a_restore_keeps_a_renewed_intermediate(world, company):
     )
 
 
+@pytest.mark.slow
 async def test_the_chain_with_the_latest_signature_wins_in_any_order_of_restores(world, company):
     first, request, backups = await save(world), await csr(world), []
     for days in (30, 400):

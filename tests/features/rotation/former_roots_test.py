@@ -148,6 +148,7 @@ def test_withdraw_waits_only_if_chains_were_shortened(capsys, status: int, body:
     assert [each.target for each in server.asked] == [f"{CA}/withdraw?{step}" for step in STEPS]
 
 
+@pytest.mark.slow
 def test_withdraw_names_holders_that_are_behind_before_it_acts() -> None:
     warnings = ["holders whose leaf proxies will reject: web on \x1b[2J", "after the withdrawal, run: a backup"]
     with scripted_server() as server:

@@ -130,6 +130,7 @@ def test_only_a_file_may_name_a_command(out, sources):
         load(out / "ca1/agent.hcl", **sources)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
     ("name", "edit", "says"),
     [
@@ -305,7 +306,7 @@ def test_json_names_files_and_keys(plain, capsys):
     assert tuple(found["Keys"]) == known_keyring(load(plain / "ca1/agent.hcl")).key_ids
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT])
 def test_a_signal_also_ends_a_hanging_command(service, number):
     service.before("seal", HANGS)

@@ -156,6 +156,7 @@ def test_former_secrets_keep_each_sealed_form_until_the_plain_secret_is_known(sh
     assert with_former([Secret(shell.secret)], forms, None, "") == (Secret(shell.secret),)
 
 
+@pytest.mark.slow
 def test_an_import_without_the_secret_of_the_cluster_changes_nothing(shell, capsys):
     shell.servers_have(keygen())
     before = files_in(shell.folder)
@@ -217,7 +218,7 @@ def test_an_outdated_folder_fails_also_without_the_key_service(shell):
     assert "does not fit" in shell.failures()[0]
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("damage", "codes", "is_verified", "says"),
     [
@@ -243,6 +244,7 @@ def test_a_backup_is_always_saved_but_verified_only_with_its_secret(shell, capsy
     assert ("verified" in out, says in err) == (not codes[0], True)
 
 
+@pytest.mark.slow
 def test_no_server_is_added_with_a_dead_secret(shell, capsys):
     shell.lose_key_of("ca1/cluster_secret", "ca2/cluster_secret")
 
@@ -277,6 +279,7 @@ def test_a_change_of_the_secret_keeps_a_dead_former_secret_and_finishes(shell, t
     assert "former.secrets does not open" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_no_change_of_the_secret_begins_with_a_dead_folder(shell, capsys):
     shell.lose_key_of("ca2/cluster_secret")
     before = files_in(shell.folder)
@@ -309,6 +312,7 @@ def test_a_folder_without_commands_is_never_called_sealed(tmp_path, capsys):
     assert "has no commands" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_plain_copy_is_whole_or_missing_and_replaces_nothing(shell, tmp_path, capsys):
     safe = tmp_path / "safe"
     safe.mkdir()
@@ -378,6 +382,7 @@ def test_every_restore_keeps_the_former_secrets_also_those_that_do_not_open(shel
     assert "does not open" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_unreadable_former_secrets_stop_only_a_restore_that_names_them(shell, tmp_path, capsys):
     sample = BUILTIN[-1]
     shell.file("ca1/cluster_secret").write([sample.secret])
@@ -406,6 +411,7 @@ def test_reload_succeeds_if_an_older_server_needs_a_restart_for_its_new_secret(s
     assert shell.run("reload") == 0
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("setting", "remedy", "code"),
     [
@@ -425,6 +431,7 @@ def test_reload_fails_if_the_next_start_would(shell, setting, remedy, code):
     assert shell.run("reload") == code
 
 
+@pytest.mark.slow
 def test_a_plain_copy_restores_an_older_backup_without_the_key_service(shell, tmp_path, capsys):
     sample = BUILTIN[-1]
     shell.file("former.secrets").write([sample.secret])

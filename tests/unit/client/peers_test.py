@@ -81,6 +81,7 @@ def test_any_service_means_our_trust_domain():
     assert [accepts(context, each) for each in (OURS.leaf(API), A.leaf(API), A.leaf())] == [True, False, False]
 
 
+@pytest.mark.slow
 def test_a_partner_counts_only_for_its_services_and_until_its_removal():
     assert not accepts(web(A, service="db")[1], A.leaf())
     source, context = web(A)

@@ -25,6 +25,7 @@ def test_peers_identify_each_other_by_uri():
     assert ours.version() == "TLSv1.3"
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("old_key", "new_key"),
     [

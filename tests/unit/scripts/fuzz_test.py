@@ -7,6 +7,7 @@ import pytest
 from scripts.trials.parsers import TARGETS, checks
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("name", TARGETS)
 def test_the_seeds_of_a_target_have_no_finding(name: str) -> None:
     target = checks.load(name)

@@ -136,6 +136,7 @@ Next: nothing to do for 1y 25d. Then rotate the root: caserver rotate
     )
 
 
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize(
     ("path", "answer", "verdict", "code"),
     [

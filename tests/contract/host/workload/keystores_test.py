@@ -33,6 +33,7 @@ def test_keytool_opens_both_stores_with_the_same_file(tmp_path: Path) -> None:
         assert entry in subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.quick(cases=2)
 @pytest.mark.parametrize(
     ("password", "causes"),
     [

@@ -101,6 +101,7 @@ def test_a_directory_of_authorities_may_have_other_texts(tmp_path: Path):
     assert read_authorities(None, tmp_path) == [ONE]
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=3) | st.sampled_from([*ONE.encode().splitlines(), b"\xff\xfe", b'"', b"#"])))
 def test_any_bytes_give_text_or_a_value_error(parts: list[bytes]):
     try:

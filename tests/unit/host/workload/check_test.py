@@ -49,6 +49,7 @@ def serve_only(rig, names, default):
     return asked
 
 
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("name", ASKED[1:])
 @pytest.mark.parametrize("refusal", [None, ssl.SSLError("unrecognized name"), ConnectionResetError()])
 async def test_the_leaf_is_found_under_any_of_its_names_and_that_name_is_kept(rig, name, refusal):

@@ -49,6 +49,7 @@ async def test_files_without_a_command_are_only_written(rig):
         assert await rig.after(0, rig.rotate) == ("AB", "BA", False, None)
 
 
+@pytest.mark.slow
 async def test_a_failing_command_keeps_the_former_identity_with_its_withdrawn_root(rig):
     async with rig.agent(command=RELOAD):
         rig.fails = True
@@ -172,7 +173,7 @@ async def test_a_client_of_the_workload_api_that_does_not_read_is_the_oldest(rig
         reading.cancel()
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize(("step", "had"), [(0, ("A", "A")), (1, ("AB", "BA")), (2, ("AB", "B"))])
 async def test_check_finds_a_reload_that_loads_nothing_and_repeats_it(rig, step, had):
     steps = rig.rotate, rig.host.shorten, rig.host.withdraw

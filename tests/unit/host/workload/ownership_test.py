@@ -117,6 +117,7 @@ def test_copies_that_a_command_makes_of_each_key_do_not_pile_up(web, host, name)
     assert [*kept(web.directory).values()] == [text + OWN_KEY]
 
 
+@pytest.mark.slow
 def test_own_versions_go_after_the_settings_and_the_roots_have_changed(web, host, tmp_path, caplog):
     (password := tmp_path / "password").write_text("first")
     partners = [replace(identity(host)[1], trust_domain=name) for name in ("a", "a-b")]

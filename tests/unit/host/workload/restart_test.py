@@ -138,6 +138,7 @@ def test_a_stale_state_file_does_not_bring_a_withdrawn_root_back(tmp_path, marke
     assert recall(settings, found) == found
 
 
+@pytest.mark.quick(cases=6)
 @pytest.mark.parametrize("is_disk_full", [True, False])
 @pytest.mark.parametrize("has_revisions", [True, False])
 @pytest.mark.parametrize(("revision", "starts"), [("3", 0), ("3", 1), ("", 1)])

@@ -32,6 +32,7 @@ def test_groups_cannot_multiply_the_outlines_without_limit():
     assert len(outlines_of_pattern("(a|b)" * 200)) == 128
 
 
+@pytest.mark.slow
 def test_each_text_that_matches_fits_an_outline():
     chance = random.Random(seeded(1))
     pieces = r"a a b / ^ $ . * + ? | ( ) (a|b) (?: (?s) {0} {2} [ab] [^a] [ ] \b \/ \$ \x61 \Q \E".split()  # noqa: SIM905

@@ -129,6 +129,7 @@ def with_rules(rules):
     return CAState(acl=replace(CAState().acl, policies=Map({policy().id: replace(policy(), rules=rules)})))
 
 
+@pytest.mark.slow
 def test_no_value_makes_a_line_longer_than_its_limit():
     random = Random(seeded(1))
 

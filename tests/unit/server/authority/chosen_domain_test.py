@@ -66,7 +66,7 @@ def test_the_cluster_id_cannot_be_chosen_too():
         chosen(cluster_id=CLUSTER_ID)
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mesh", "1a.b-c.consul", LONGEST])
 async def test_roots_and_leaves_have_the_name_after_a_rotation_that_omits_it(name):
     async with running(build_node(FakeLog(), initial=chosen(name), handshakes=True)) as node:

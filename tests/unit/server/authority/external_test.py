@@ -277,6 +277,7 @@ class TestChanges:
             assert len(node.log.applied(SetConfiguration)) == 1
             assert await node.sign("web")
 
+    @pytest.mark.quick(cases=1)
     @pytest.mark.parametrize(
         "config",
         [vault(intermediate="inter-c"), vault(IntermediateCertTTL="1000h"), vault(PrivateKeyBits=384)],

@@ -51,6 +51,7 @@ WAITING = {  # name -> request, for the ID of a former root
 }
 
 
+@pytest.mark.quick(cases=5)
 @pytest.mark.parametrize("name", WAITING)
 async def test_a_waiting_request_is_refused_if_its_token_was_deleted(name):
     async with leading_node() as node:

@@ -77,6 +77,7 @@ def test_the_records_have_a_type_that_consul_does_not_have():
     assert state[20:].startswith(bytes((100, 0xDB)) + len(SLICES[0]).to_bytes(4, "big") + SLICES[0])
 
 
+@pytest.mark.slow
 def test_a_large_state_is_read_in_pieces():
     chance = random.Random(seeded(5))
     slices = [chance.randbytes(chance.randrange(200_000)) for _ in range(30)]

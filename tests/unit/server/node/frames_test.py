@@ -207,6 +207,7 @@ def test_a_request_survives_the_hop_and_its_repr_hides_secrets(request_: Request
     assert HUSH not in repr((CALLER, request_))
 
 
+@pytest.mark.slow
 @given(st.lists(st.text(st.characters(exclude_categories=["Cs"]))), st.text(st.characters(exclude_categories=["Cs"])))
 def test_any_text_survives_the_hop(csrs: list[str], token: str) -> None:
     caller, request = Caller(token=Secret(token)), SignLeaves(tuple(csrs))

@@ -46,6 +46,7 @@ def test_a_message_arrives_as_it_was_sent(message: Message) -> None:
     assert decode(encode(message)) == message
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=50), max_size=5), st.integers(0, MAX))
 def test_any_commands_arrive_as_they_were_sent(commands: list[bytes], term: int) -> None:
     message = AppendEntries(term, 4, 4, 0, [(b"\x00" + command, 5 + at, term) for at, command in enumerate(commands)])

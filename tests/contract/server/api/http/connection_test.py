@@ -209,6 +209,7 @@ async def test_a_body_with_too_much_chunk_overhead_is_refused(overhead: bytes) -
     assert world.node.requests[SIGN, "PUT", 400] == 1
 
 
+@pytest.mark.slow
 async def test_pipelined_requests_are_answered_in_order() -> None:
     body = b"no request"
     put = request(SIGN, f"Content-Length: {len(body)}") + body
@@ -410,6 +411,7 @@ AMBIGUOUS = {
 HIDDEN = b"0\r\n\r\nGET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
+@pytest.mark.quick(cases=7)
 @pytest.mark.parametrize("lines", AMBIGUOUS.values(), ids=AMBIGUOUS)
 async def test_an_ambiguous_request_is_refused(lines: list[str]) -> None:
     async with running() as world:
@@ -434,6 +436,7 @@ BROKEN_CHUNKS = {
 }
 
 
+@pytest.mark.quick(cases=7)
 @pytest.mark.parametrize("late", [False, True], ids=["with its head", "late"])
 @pytest.mark.parametrize("body", BROKEN_CHUNKS.values(), ids=BROKEN_CHUNKS)
 async def test_a_body_with_invalid_chunks_is_refused(body: bytes, late: bool) -> None:

@@ -110,6 +110,7 @@ def test_the_table_has_no_other_lines():
     assert set(LINES) == {(method, route.path) for method, route in CALLS}
 
 
+@pytest.mark.quick(cases=340)
 @pytest.mark.asyncio(loop_scope="module")
 @pytest.mark.parametrize("kind", GRANTED)
 @pytest.mark.parametrize(("method", "route"), CALLS, ids=lambda each: getattr(each, "path", each))

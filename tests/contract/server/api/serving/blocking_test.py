@@ -59,6 +59,7 @@ async def test_a_new_holder_wakes_no_unconfirmed_status() -> None:
         assert sends_to_another_server(await asked)
 
 
+@pytest.mark.quick(cases=3)
 @pytest.mark.parametrize("path", PATHS)
 async def test_a_stale_query_needs_no_leader(path: str) -> None:
     async with follower() as world:

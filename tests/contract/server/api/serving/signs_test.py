@@ -122,6 +122,7 @@ async def test_any_other_query_is_a_poll(world: World, parameters: str, options:
         assert await statuses(reader) == [200]
 
 
+@pytest.mark.slow
 async def test_queries_share_the_confirmation_of_their_signs(world: World) -> None:
     async def questions(count: int) -> int:
         if count:

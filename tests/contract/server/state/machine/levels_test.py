@@ -24,7 +24,7 @@ def test_the_declarations_of_a_level_keep_their_bytes(level):
     assert levels.shape_faults(level) == [], RECIPE
 
 
-@pytest.mark.quick(cases=2)
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("level", LEVELS[::-1])
 def test_the_commands_of_a_level_keep_their_effect(level):
     assert levels.behaviour_faults(level) == [], RECIPE

@@ -185,6 +185,7 @@ async def test_the_logins_of_a_known_subject_have_a_limit_too():
         await leader.ask(login("busy"))
 
 
+@pytest.mark.slow
 async def test_a_backup_has_short_lines_however_large_its_items_are():
     def fill(acl, _now):
         acl = replace(acl, policies=Map({name: policy(name, rules=LONG) for name in names}))
@@ -217,6 +218,7 @@ async def test_a_huge_token_and_too_many_policies_are_refused():
             await leader.ask(request)
 
 
+@pytest.mark.slow
 async def test_many_expired_tokens_are_removed_in_steps():
     leader = await leader_with(lambda acl, now: with_fleet(acl, 1800, now))
     log, later, counts = leader.log, epoch_seconds(leader.clock) + 7200, []
@@ -229,6 +231,7 @@ async def test_many_expired_tokens_are_removed_in_steps():
     assert counts == [EXPIRED_AT_ONCE] * 3 + [600]
 
 
+@pytest.mark.slow
 async def test_the_life_of_a_host_takes_as_many_steps_in_a_large_fleet_as_in_a_small_one():
     async def steps(size):
         leader, created, count = await leader_with(lambda acl, now: with_fleet(acl, size, now + 900)), join_token(), 0

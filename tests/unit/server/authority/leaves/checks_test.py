@@ -67,6 +67,7 @@ async def sign(node, *csrs):
     return (await node.execute(Caller(), SignLeaves(csrs))).results
 
 
+@pytest.mark.quick(cases=1)
 async def test_each_leaf_gets_the_key_of_its_own_csr(checker):
     wanted = [(f"service-{number}", KEYS[number % 3]) for number in range(2 * JOB_MAX + 3)]
     async with leader(checker) as node:

@@ -82,6 +82,7 @@ def test_a_thousand_modest_callers_are_served_beside_a_greedy_one() -> None:
     assert run.over() < 2 * RATE
 
 
+@pytest.mark.slow
 def test_a_thousand_greedy_callers_share_the_rate() -> None:
     run = Run({f"greedy-{number}": 1.0 for number in range(1000)})
 

@@ -64,6 +64,7 @@ async def test_what_only_some_verifiers_reject_is_one_warning_also_in_the_dry_ru
     assert await refusals(node) == []
 
 
+@pytest.mark.slow
 async def test_the_dry_run_of_an_own_root_warns_of_java_as_the_real_run_does(node):
     terms = limited([URI(TRUST_DOMAIN), URI("https://example.com")])["extensions"]
     own = Company.root(node.clock.now(), extensions=[*terms, *uris(f"spiffe://{TRUST_DOMAIN}")["extensions"]])

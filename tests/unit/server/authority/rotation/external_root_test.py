@@ -75,6 +75,7 @@ async def test_the_csr_stays_until_it_is_discarded_or_used(node, company):
     assert len({first, second, await csr(node)}) == 3
 
 
+@pytest.mark.slow
 async def test_a_csr_that_waits_gets_another_subject_and_keeps_its_key(node, company):
     first = await csr(node, subject="/O=Example")
     second = await csr(node, subject="CN=Mesh CA,O=Example,C=DE")
@@ -230,6 +231,7 @@ async def test_a_wrong_chain_changes_nothing(node, company, renewal):
     assert node.state is before
 
 
+@pytest.mark.slow
 async def test_dns_names_must_fit_every_certificate_of_the_chain(node, company):
     await install(node, company, extensions=[(x509.NameConstraints([x509.DNSName("mesh.example")], None), True)])
 
@@ -239,6 +241,7 @@ async def test_dns_names_must_fit_every_certificate_of_the_chain(node, company):
     assert await refusals(node) == []
 
 
+@pytest.mark.slow
 async def test_the_end_of_an_intermediate_needs_no_new_root(node, company):
     await install(node, company, days=365)
 
@@ -362,6 +365,7 @@ async def test_undo_does_without_a_cross_signature_whose_names_the_chain_exclude
     assert (active(node).pem, "no room to cross-sign" in done.warnings[-1]) == (own.pem, True)
 
 
+@pytest.mark.slow
 async def test_a_refusal_names_every_certificate_without_room(node, company):
     await install(node, company.below(pathlen=1), company.pem, pathlen=0)
 
@@ -388,6 +392,7 @@ async def test_leaves_drop_the_company_chain_with_the_cross_signature(node, comp
     assert [each.subject[:5] for each in node.authority.expiries] == ["Root "]
 
 
+@pytest.mark.slow
 async def test_a_root_that_only_strict_verifiers_reject_gets_a_warning(node):
     done = await install(node, Company.root(node.clock.now(), without=[x509.KeyUsage]))
 
@@ -397,6 +402,7 @@ async def test_a_root_that_only_strict_verifiers_reject_gets_a_warning(node):
         assert (usage.critical, usage.value.key_cert_sign) == (True, True)
 
 
+@pytest.mark.slow
 async def test_the_intermediate_needs_key_usage_and_a_higher_ca_without_it_is_a_warning(node, company):
     with pytest.raises(InvalidConfig, match="keyUsage=critical"):
         await install(node, company, without=[x509.KeyUsage])
@@ -530,6 +536,7 @@ async def test_a_new_cluster_starts_below_an_external_root(node, company):
         )
 
 
+@pytest.mark.slow
 async def test_a_certificate_without_a_use_is_named(node, company):
     stray = Company.root(company.now + timedelta(hours=1), "Stray")
 

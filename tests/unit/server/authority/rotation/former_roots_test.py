@@ -71,6 +71,7 @@ async def test_undo_returns_to_the_former_root_and_its_key_type() -> None:
         assert active(node).id == second.id
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("rotations", [1, 2, 3])
 async def test_the_plan_of_undo_has_the_length_of_the_real_chain(rotations: int) -> None:
     async with leading_node() as node:

@@ -384,6 +384,7 @@ async def test_doctor_accepts_a_root_that_was_renewed_with_its_key(mesh: Mesh, s
     assert found.result == f"services that know any one of the {len(bundle.roots)} roots accept new leaves"
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("story", ["rotate undo undo undo", "rotate undo rotate undo", "rotate rotate undo rotate"])
 async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Mesh, story: str) -> None:
     bundles = []
@@ -395,6 +396,7 @@ async def test_after_a_return_the_whole_chain_fits_every_earlier_bundle(mesh: Me
         assert not any(why_not(leaf, each.pem, now) for each in mesh.node.state.roots)
 
 
+@pytest.mark.slow
 async def test_chains_of_a_lost_root_stay_whole_after_a_restore(mesh: Mesh) -> None:
     await mesh.do("rotate")
     saved = mesh.node.state

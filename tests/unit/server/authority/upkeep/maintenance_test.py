@@ -134,6 +134,7 @@ async def test_a_cleanup_also_follows_a_rotation_back() -> None:
         assert node.control.cleaned_up == [1, 2]
 
 
+@pytest.mark.slow
 async def test_an_old_root_is_pruned_when_its_cross_signed_certificate_ends() -> None:
     async with leading_node(initial_configuration(leaf_cert_ttl="24h")) as node:
         first = node.state.active_root
@@ -153,6 +154,7 @@ async def test_an_old_root_is_pruned_when_its_cross_signed_certificate_ends() ->
         assert why_not(leaf, active.pem, node.clock.now()) is None
 
 
+@pytest.mark.slow
 async def test_an_old_root_stays_until_its_last_leaf_has_expired() -> None:
     async with leading_node(initial_configuration(leaf_cert_ttl="72h")) as node:
         (leaf,) = await node.sign("web")
@@ -225,6 +227,7 @@ class TestAutoRotate:
             await node.clock.advance(30 * DAY)
             assert len(node.log.applied(ActivateRoot)) == 3
 
+    @pytest.mark.slow
     async def test_an_operators_root_is_never_replaced(self) -> None:
         config = {"auto_rotate": True, "rotation_period": "24h", **operator_root("ec-256")}
         async with leading_node(initial_configuration(**config)) as node:
@@ -248,6 +251,7 @@ class TestAutoRotate:
             assert len(node.log.applied(ActivateRoot)) == 2
             assert node.authority.degraded == ()
 
+    @pytest.mark.slow
     async def test_a_rotation_without_cross_signing_is_not_repeated(self) -> None:
         async with leading_node() as node:
             config = {"AutoRotate": True, "RotationPeriod": "240h", "PrivateKeyBits": 384, **UNLIMITED}
@@ -259,6 +263,7 @@ class TestAutoRotate:
             assert leaf.root_id != forced.id
             assert why_not(leaf, forced.pem, node.clock.now()) is None
 
+    @pytest.mark.slow
     async def test_a_former_leader_shows_no_failure(self) -> None:
         async with leading_node(initial_configuration(auto_rotate=True, rotation_period="24h")) as node:
             node.control.failures["prepare"] = ProviderUnavailable("asleep")

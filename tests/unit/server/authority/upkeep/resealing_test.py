@@ -93,6 +93,7 @@ async def test_a_leader_that_still_seals_with_the_old_key_reseals_nothing() -> N
     assert not log.applied(Reseal)
 
 
+@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("fault", ["fail_next", "lose_next_command", "lose_next_reply"])
 async def test_a_failed_resealing_is_retried(fault: str) -> None:
     log = FakeLog()
