@@ -10,7 +10,7 @@ from pathlib import Path
 import caserver.server
 
 SERVER = Path(caserver.server.__file__).parent
-BELOW = ("raft/", "state/")  # the log itself
+BELOW = ("raft/", "state/", "replication/log.py")  # the log itself
 COMMITTING = {"submit", "commit", "commit_once"}  # functions of ``replication.log``
 
 MAY_COMMIT = {
