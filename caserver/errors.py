@@ -78,7 +78,7 @@ class CaserverError(Exception):
 
     def __init__(self, detail: str) -> None:
         super().__init__(detail)
-        self.detail = detail
+        self.detail = str(detail)  # a ``Note`` would travel as an object
         self.values: Mapping[str, str] = {}
 
     def with_code(self, code: ErrorCode, /, **values: str) -> Self:
@@ -89,8 +89,8 @@ class CaserverError(Exception):
 
     @property
     def kind(self) -> str:
-        """Name of the error in messages between servers."""
-        return type(self).__name__
+        """Name of the error in messages between servers. They know only the classes of this file."""
+        return next(base.__name__ for base in type(self).__mro__ if base.__name__ in _KINDS)
 
 
 class InvalidRequest(CaserverError):

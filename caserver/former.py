@@ -166,6 +166,7 @@ NAMES = {
         **_moved("", "server.node.snapshot_state.", "decoded"),
     },
     "pki.certificates": _moved("", "pki.serials.", "SERIAL_BYTES serial_from"),
+    "pki.host_proof": _moved("", "common.former_sentences.errors.", "wanted_time"),
     "pki.leaf_der": {"Issuer": "pki.leaf_der.LeafSigner"},
     "pki.proof": {"Endpoint": "pki.proof.Credentials"},
     "providers.vault.endpoint": {"Endpoint": "server.providers.vault.endpoint.VaultServer"},
@@ -174,6 +175,7 @@ NAMES = {
     "server.api.handlers.holders": {"NAMED": "server.holders.findings.NAMED_MAX"},
     "server.authority.machines.presence": _moved("", "server.state.machine.host_ends.", "KEPT_MIN"),
     "server.authority.rotation.revocation": _moved("", "server.holders.findings.", "NAMED_MAX"),
+    "server.node.frames": _moved("", "common.former_sentences.errors.", "is_unreadable"),
     "server.node.leaf_cache": _moved("", "server.node.leaf_entries.", "LAST_TENTH"),
     "server.state.views.lifecycle": _moved(
         "", "server.replication.selectors.", "applied_index roots_index epoch links urgent_facts status_facts leader_of"

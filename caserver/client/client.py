@@ -431,10 +431,10 @@ class Client:
             if connection.sock is None:
                 connection.connect()
         except OSError as exc:
-            from caserver.client.connect_errors import explained  # noqa: PLC0415 - loads slowly
+            from caserver.client.connect_errors import cause_of  # noqa: PLC0415 - loads slowly
 
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
-            cause = explained(exc, route, dialed, self._port_hint)
+            cause = cause_of(exc, route, dialed, self._port_hint)
             message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
             facts = self._values(cause.reason)
             if cause.proxy:

@@ -25,7 +25,13 @@ class Cause(NamedTuple):
     proxy: str = ""  # see ``NotConnected``
 
 
-def explained(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
+def explained(exc: OSError, route: Route, dialed: str, hint: str) -> tuple[str, str]:
+    """For former programs: return the reason and the remedy of ``cause_of``."""
+    cause = cause_of(exc, route, dialed, hint)
+    return cause.prefix + cause.reason, cause.remedy
+
+
+def cause_of(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
     """Return the cause of a failure. ``dialed`` is network and address; ``hint`` follows a failure to dial."""
     if route.is_tunnel:
         return _tunnel_cause(exc, route, dialed)

@@ -63,6 +63,9 @@ class UnexpectedResponse(ClientError):
         self._date: int | None = None  # epoch seconds, by the clock of the server
         self._is_verified = False  # TLS has verified the server
 
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (self.status, self.text), vars(self)
+
 
 class ConnectionFailed(ClientError):
     """There was no answer. A client gives the values ``address`` (a URL) and ``reason``, and for a Unix socket ``socket``."""

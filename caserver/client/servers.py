@@ -341,8 +341,9 @@ class Servers:
         if self._renewable is not None:
             self._renewable.forbidden(permission, name)
 
-    def note_refusal(self, refusal: UnexpectedResponse) -> None:
+    def note_refusal(self, text: UnexpectedResponse | str) -> None:
         """Call ``forbidden`` if an error names a missing permission. ``call`` does so, but not for the items of a list."""
+        refusal = UnexpectedResponse(HTTPStatus.FORBIDDEN, text) if isinstance(text, str) else text  # up to 0.4.0
         if refusal.code in {ErrorCode.MISSING_PERMISSION, ErrorCode.TOKEN_REQUIRED}:  # not for a denied service
             self.forbidden(refusal.values["permission"], refusal.values.get("name", ""))
 

@@ -97,9 +97,7 @@ class Facts:
     notices: dict[str, int] = field(default_factory=dict)  # subject -> days within which a person must act
     upgrade: UpgradeStatus | None = None
     keyring: Keyring | None = None
-    settings: Mapping[str, object] = field(
-        default_factory=dict
-    )  # of the server that answers: its DebugConfig, and Backups
+    settings: Mapping[str, object] = field(default_factory=dict)  # DebugConfig and Backups of the server that answers
     hosts: HostsStatus | None = None
     holders: Holders | None = None
     uncounted_on: str = ""  # the server that answers, if its latest census is older than the present roots

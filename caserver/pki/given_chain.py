@@ -189,9 +189,14 @@ def key_usage_fault(intermediate: x509.Certificate) -> str | None:
     return f"{named(intermediate)} has no Key Usage, so SPIFFE libraries cannot load their own leaves"
 
 
+def has_classical_key(certificate: x509.Certificate) -> bool:
+    """Return whether a certificate has an EC or RSA key."""
+    return isinstance(_key(certificate), keys.ClassicalPublicKey)
+
+
 def key_problem(certificate: x509.Certificate) -> str | None:
     """Return why proxies would not accept the key of a CA."""
-    if not isinstance(_key(certificate), keys.ClassicalPublicKey):
+    if not has_classical_key(certificate):
         return "has a key that is neither EC nor RSA"
     fault = keys.public_key_fault(certificate.public_key())
     return fault and f"has a key that is refused: {fault}"

@@ -111,8 +111,10 @@ def _private_block(text: str) -> str:
         raise InvalidConfig(f"{_HEADING}: unknown PEM block type for signing key: {labels[0]}")
     try:
         return pem.private_key(text)
+    except pem.EncryptedKey as exc:
+        raise InvalidConfig(f"{_HEADING}: {exc}; {_CONVERT}") from None
     except ValueError as exc:
-        raise InvalidConfig(f"{_HEADING}: {exc}" + (f"; {_CONVERT}" if "encrypted" in str(exc) else "")) from None
+        raise InvalidConfig(f"{_HEADING}: {exc}") from None
 
 
 def public_key_fault(key: object) -> str | None:

@@ -33,6 +33,7 @@ from caserver.pki.given_chain import (
     GivenChain,
     UnreadablePart,
     chain_problems,
+    has_classical_key,
     in_order,
     is_root,
     key_problem,
@@ -213,7 +214,7 @@ def _version_faults(certificate: x509.Certificate) -> list[Fault]:
 
 def _key_faults(certificate: x509.Certificate, key: PrivateKey | None) -> list[Fault]:
     if problem := key_problem(certificate):
-        heading = "error extracting root key info: unsupported key type" if "neither" in problem else ""
+        heading = "" if has_classical_key(certificate) else "error extracting root key info: unsupported key type"
         return [Fault(_FIELD, problem, "use a key of P-256 or RSA-2048 or better", heading)]
     if key is not None and key.public_key() != certificate.public_key():
         return [Fault("PrivateKey", "does not belong to RootCert", "give the key of that root certificate")]

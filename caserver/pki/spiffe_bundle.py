@@ -40,6 +40,7 @@ _KEY_ID_MAX = 256  # characters
 _KEYS_READ = 1000  # more never fit, and each takes time
 _PROOFS_MAX = 8  # CAs that are tried with each root of another trust domain
 _SHOWN = 3  # faults in one message
+REFUSED = "has a root that programs would refuse"
 _TYPES = ("EC", "RSA")
 _SEQUENCE = 0x30
 # What Go reads. Strings by their tag: UTF8, Numeric, Printable, T61, IA5 and BMP.
@@ -128,7 +129,8 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
         keys = [each for each in keys if each in known]
         key_faults.append("has new JWT keys that may be of that trust domain, too")
     fitting, limits = _fitting(keys, own, known, unread)
-    all_faults = (*foreign, *faults, *key_faults, *limits, *_unmarked(document))
+    # A refused root stops an addition, so it must be among the faults that are shown.
+    all_faults = (*faults, *foreign, *key_faults, *limits, *_unmarked(document))
     ignored += _ignored(document)
     return Contents(
         own, fitting, numbers.spiffe_sequence, numbers.spiffe_refresh_hint, all_faults, tuple(ignored), tuple(faults)
@@ -304,7 +306,7 @@ def _fault(der: bytes) -> str:
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
     except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
-    return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
+    return f"{REFUSED}: {named(root)} {problem}" if problem else ""
 
 
 def _problems(root: x509.Certificate) -> Iterator[str]:

@@ -13,7 +13,9 @@ from caserver.client.handover import LATE_STEP, STEP, with_lost_roots
 from caserver.client.leaf import Identities, TrustBundle, read_leaf
 from caserver.client.login import AuthMethodLogin, HostLogin, Login, host_key
 from caserver.client.renewal import Renewals
+from caserver.client.servers import Servers
 from caserver.client.trust import Root, Shown, fingerprint, followed
+from caserver.errors import InvalidRequest
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe
 from tests.releases import interface
@@ -196,3 +198,29 @@ def test_the_logins_name_their_members(tmp_path):
     assert first["JoinToken"] == "secret"
     assert first["Proof"].rpartition(".")[0] != host.members()["Proof"].rpartition(".")[0]
     assert key.private_numbers() == host_key(tmp_path / "new/key", SeededEntropy(6)).private_numbers()
+
+
+def test_the_readers_of_sentences_still_work():
+    wanted_time = resolved("caserver.pki.host_proof.wanted_time")
+    is_unreadable = resolved("caserver.node.frames.is_unreadable")
+
+    assert (wanted_time("too early; next proof: iat=12"), wanted_time("too early")) == (12, None)
+    assert is_unreadable(InvalidRequest("a frame between servers does not fit version 6"))
+    assert not is_unreadable(InvalidRequest("no"))
+    assert resolved("caserver.pki.spiffe_bundle.REFUSED") == "has a root that programs would refuse"
+
+
+def test_a_refusal_can_be_noted_as_a_text():
+    noted = []
+
+    class Own(Servers):
+        def __init__(self):
+            pass
+
+        def forbidden(self, permission, name):
+            noted.append((permission, name))
+
+    Own().note_refusal("Permission denied: anonymous token lacks permission 'service:write' on \"web\"")
+    Own().note_refusal("ACL not found")
+
+    assert noted == [("service:write", "web")]

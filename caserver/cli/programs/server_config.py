@@ -12,10 +12,10 @@ from msgspec import structs
 from caserver.cli.frame.flags import Parsed, UsageError
 from caserver.cli.programs.server_flags import SERVER_FLAGS
 from caserver.common.environment import SystemClock, SystemEntropy
-from caserver.common.text.fields import Fault, fault_text, fold
+from caserver.common.text.fields import Fault, FaultyConfig, fold
 from caserver.pki.spiffe import cluster_id_from
 from caserver.server.ca_settings.configuration import in_spelling_of, parse_initial
-from caserver.server.config.agent_config import AgentConfig, ConnectSettings, FaultyConfig
+from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.config.listener_tls import check_files
 from caserver.server.providers.builtin.factory import initial_root_faults
 from caserver.server.providers.registry import config_formats
@@ -86,6 +86,4 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
     if found:
         spelled = {fold(key): key for key in connect.ca_config}
         named = [replace(each, field=f"ca_config.{spelled.get(fold(each.field), each.field)}") for each in found]
-        faults = in_spelling_of(connect.ca_config, named, formats[configuration.provider])
-        headings = [Fault("ca_config", line) for line in faults[0].heading.splitlines() if line.strip()]
-        raise FaultyConfig(fault_text(faults), [*headings, *faults])
+        raise FaultyConfig(in_spelling_of(connect.ca_config, named, formats[configuration.provider]))

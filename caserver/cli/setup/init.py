@@ -34,7 +34,7 @@ from caserver.cli.setup.init_report import add_command, conclude_files, report_s
 from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
 from caserver.common.files import replacing
-from caserver.common.text.fields import Fault, Secret
+from caserver.common.text.fields import Fault, FaultyConfig, Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
 from caserver.errors import InvalidConfig
@@ -42,7 +42,7 @@ from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, temp
 from caserver.pki.spiffe import choice_problem, cluster_id_from
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
-from caserver.server.config.agent_config import AgentConfig, FaultyConfig
+from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.servers import Peer
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.https_ca import HttpsCA

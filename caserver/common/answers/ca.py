@@ -125,6 +125,7 @@ class Plan(TypedDict):
     WarningCodes: list[Coded]
     StepCodes: list[Coded]
     EffectCodes: list[Coded]
+    FaultCode: str
     Trial: NotRequired[TrialResult]
 
 

@@ -16,8 +16,8 @@ _SENTENCES = (
     (403, ErrorCode.MISSING_PERMISSION, rf"Permission denied: token with AccessorID '(?P<accessor>[^']*)' {_LACKS}"),
     (403, ErrorCode.BOOTSTRAP_DONE, r"Permission denied: ACL bootstrap .*reset index: (?P<reset_index>[0-9]+)"),
     (403, ErrorCode.UNTIMELY_PROOF, r".*; next proof: iat=(?P<next_proof>[0-9]{1,11})$"),
-    (403, ErrorCode.LOGIN_REFUSED, ".*login was refused"),
-    (403, ErrorCode.UNKNOWN_TOKEN, ".*ACL not found"),
+    (403, ErrorCode.LOGIN_REFUSED, '[^"]*login was refused'),
+    (403, ErrorCode.UNKNOWN_TOKEN, '[^"]*ACL not found'),  # the name of a service stands in quotes
     (404, ErrorCode.UNKNOWN_ROUTE, "caserver serves only the CA endpoints"),
     (429, ErrorCode.UNHEALTHY, r"\{"),
     (500, ErrorCode.NO_LEADER, r"No cluster leader(?:: (?P<remedy>.+))?"),
@@ -57,3 +57,15 @@ def with_derived_code(error: CaserverError) -> CaserverError:
         return error
     code, values = code_of_answer(_STATUS_OF_KIND[error.kind], error.detail)
     return error.with_code(code, **values)
+
+
+def wanted_time(refusal: str) -> int | None:
+    """For former programs: return the time that a refusal names for the next proof, if it does."""
+    code, values = code_of_answer(403, refusal)
+    return int(values["next_proof"]) if code is ErrorCode.UNTIMELY_PROOF else None
+
+
+def is_unreadable(error: CaserverError) -> bool:
+    """For former programs: whether the error says that a server could not read a frame."""
+    code, _ = code_of_answer(400, error.detail)
+    return code is ErrorCode.UNREADABLE_FRAME

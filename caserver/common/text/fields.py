@@ -12,6 +12,8 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from caserver.errors import InvalidConfig
+
 HOLDER_NAME = re.compile(r"[A-Za-z0-9][-A-Za-z0-9._/]{0,252}")  # that a client gives itself
 HOLDER_NAME_RULE = "up to 253 letters, digits and the characters -._/"
 
@@ -58,6 +60,14 @@ class Fault:
     def __str__(self) -> str:
         start = f"{self.origin}: " if self.origin else ""
         return f"{start}{self.field}: {self.problem}" + (f"; {self.remedy}" if self.remedy else "")
+
+
+class FaultyConfig(InvalidConfig):
+    """An invalid configuration, with its faults as values."""
+
+    def __init__(self, faults: Sequence[Fault]) -> None:
+        super().__init__(fault_text(faults))
+        self.faults = faults
 
 
 def fault_text(faults: Sequence[Fault]) -> str:

@@ -124,11 +124,15 @@ def _ignored(text: str) -> str | None:
     return None
 
 
+class EncryptedKey(ValueError):
+    """A private key needs a password."""
+
+
 def private_key(text: str) -> str:
     """Return the only private key of a text; ValueError if there is none, if there are several, or if it is encrypted."""
     block = only(text, KEY_LABELS, "private key")
     if block.label.startswith("ENCRYPTED") or "Proc-Type:" in block.body:
-        raise ValueError("the key is encrypted")
+        raise EncryptedKey("the key is encrypted")
     return block.pem
 
 

@@ -82,7 +82,7 @@ class KeyReach:
         self._sharing = DeviceSharing(log, shared, ask=ask, clock=clock)
         self.key_timeout = 0.0 if shared is None else shared.key_timeout  # seconds
         self._probe: asyncio.Task[str] | None = None  # a signature while the device makes a key
-        self._trial: asyncio.Task[tuple[str, ...]] | None = None
+        self._trial: asyncio.Task[tuple[Note, ...]] | None = None
         self.handlers: Handlers = {CheckKey: self._answer, ReadDeviceUse: self._sharing.answer}
 
     @property

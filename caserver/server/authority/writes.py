@@ -40,9 +40,8 @@ ROUNDS = 3  # decisions on one request while other writes change the same thing
 
 T = TypeVar("T")
 Turn = ExclusiveTasks | asyncio.Lock
-Submit = Callable[
-    [Command], Awaitable[Result]
-]  # ``Attempt.submit``, or ``replication.log.submit`` if there is no caller
+# ``Attempt.submit``, or ``replication.log.submit`` if there is no caller.
+Submit = Callable[[Command], Awaitable[Result]]
 
 
 class DecideAgain(Exception):

@@ -18,7 +18,7 @@ from typing import Protocol
 import msgspec
 
 from caserver.common.text import pem, untrusted_json
-from caserver.common.text.fields import Fault, Fields, fault_text, fold, nearest, with_go_durations
+from caserver.common.text.fields import Fault, FaultyConfig, Fields, fault_text, fold, nearest, with_go_durations
 from caserver.errors import InvalidConfig
 from caserver.pki.spiffe import normalise_cluster_id
 from caserver.server.ca_settings.config_reader import SHARED_KEYS, ConfigReader, quoted
@@ -248,12 +248,12 @@ def parse_initial(provider: str | None, ca_config: Mapping[str, object], formats
     name = provider or DEFAULT_PROVIDER
     if name not in formats:
         heading = f"{name} is not a valid CA provider"
-        raise InvalidConfig(fault_text([_unknown_provider("ca_provider", name, formats, heading)]))
+        raise FaultyConfig([_unknown_provider("ca_provider", name, formats, heading)])
     reader = ConfigReader(Fields(ca_config, where="ca_config"), "")
     reading = Reading(name, ca_config, reader, None, in_force=False, over_http=False)
     configuration, faults = _read_config(reading, formats, None)
     if faults:
-        raise InvalidConfig(fault_text(faults))
+        raise FaultyConfig(faults)
     by_fold = {fold(key): key for key in known_keys(formats, name)}
     named = {by_fold[fold(key)]: value for key, value in configuration.given.items()}
     return msgspec.structs.replace(configuration, given=dict(sorted({**INITIAL_DEFAULTS, **named}.items())))

@@ -17,7 +17,7 @@ from caserver.common.net.host_port import host_port
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.paths import may_reach
-from caserver.common.text.fields import Fault, Fields, Secret
+from caserver.common.text.fields import Fault, FaultyConfig, Fields, Secret
 from caserver.errors import InvalidConfig
 from caserver.server.config.acl_settings import ACLSettings, read_acl
 from caserver.server.config.addresses import (
@@ -62,14 +62,6 @@ from caserver.server.keys.sealed_secret.sealing import BLOCK, Sealing
 
 _DATACENTER = re.compile(r"[A-Za-z0-9_-]{1,63}")
 CheckCA = Callable[["ConnectSettings"], object]  # raises InvalidConfig
-
-
-class FaultyConfig(InvalidConfig):
-    """An invalid configuration, with its faults as values."""
-
-    def __init__(self, detail: str, faults: Sequence[Fault] = ()) -> None:
-        super().__init__(detail)
-        self.faults = faults
 
 
 class ConnectSettings(msgspec.Struct, frozen=True):
@@ -190,7 +182,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
         config = _read(reader, check_ca, check_tls, rejoin=rejoin)
         faults = [*settings.faults, *map(settings.located, reader.faults)]
         if faults:
-            raise FaultyConfig("\n".join(map(str, faults)), faults)
+            raise FaultyConfig([replace(fault, heading="") for fault in faults])
         return config
 
 
@@ -328,9 +320,9 @@ def _connect(reader: ConfigReader, top: Fields, check_ca: CheckCA | None) -> Con
         try:
             check_ca(connect)
         except FaultyConfig as exc:
-            reader.faults.extend(replace(fault, field=f"connect.{fault.field}") for fault in exc.faults)
+            reader.faults.extend(_ca_faults(exc.faults))
         except InvalidConfig as exc:
-            reader.faults.extend(_ca_faults(exc.detail))
+            reader.faults.append(Fault("connect.ca_config", exc.detail))
     if not connect.enabled:
         reader.warnings.append(
             "connect.enabled: false, so this cluster has no CA; to create one, set connect { enabled = true }"
@@ -350,17 +342,7 @@ def _file_dir(fields: Fields) -> Path | None:
     return path
 
 
-def _ca_faults(detail: str) -> list[Fault]:
-    """Return one fault for each ``ca_config.KEY: ...`` line; lines without a key continue the fault before them."""
-    faults: list[Fault] = []
-    named = False
-    for line in filter(str.strip, detail.splitlines()):
-        name, _, problem = line.partition(": ")
-        if problem and name.split(".")[0] in ("ca_config", "ca_provider"):
-            faults.append(Fault(f"connect.{name}", problem))
-            named = True
-        elif named:
-            faults[-1] = replace(faults[-1], problem=f"{faults[-1].problem}\n{line}")
-        else:
-            faults.append(Fault("connect.ca_config", line))
-    return faults
+def _ca_faults(faults: Sequence[Fault]) -> list[Fault]:
+    """Place the faults in the block ``connect``, after the lines that Consul prints for the first one."""
+    heading = [Fault("ca_config", line) for line in faults[0].heading.splitlines() if line.strip()]
+    return [replace(fault, field=f"connect.{fault.field}") for fault in (*heading, *faults)]

@@ -15,9 +15,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from msgspec import Struct
 
-from caserver.common.text.fields import Fault, Secret, fault_text
+from caserver.common.text.fields import Fault, FaultyConfig, Secret
 from caserver.common.text.text_files import Unreadable, read_certificates, read_directory, read_key
-from caserver.errors import InvalidConfig
 from caserver.pki.certificates import extension, read_all
 from caserver.pki.key_algorithm import mldsa_bits, names_other_algorithm, tls_problem
 from caserver.pki.keys import public_key_der
@@ -37,20 +36,20 @@ class Certificate(Struct, frozen=True):
 
 
 def check_files(files: TLSFiles) -> None:
-    """Raise InvalidConfig with one line for each unusable file."""
+    """Raise FaultyConfig with one fault for each unusable file."""
     faults: list[Fault] = []
     if files.cert_file is None:
         _authorities(files, faults)
     else:
         read_certificate(files)
     if faults:
-        raise InvalidConfig(fault_text(faults))
+        raise FaultyConfig(faults)
 
 
 def read_certificate(
     files: TLSFiles, issued: tuple[str, Secret] | None = None, client_cas: tuple[str, ...] = ()
 ) -> Certificate:
-    """Create the TLS context; InvalidConfig as above. An ``issued`` pair and ``client_cas`` replace their files."""
+    """Create the TLS context; FaultyConfig as above. An ``issued`` pair and ``client_cas`` replace their files."""
     faults: list[Fault] = []
     chain, key = issued or (
         _read("cert_file", files.cert_file, read_certificates, faults),
@@ -61,7 +60,7 @@ def read_certificate(
     if not faults:
         faults += _pair_faults(files, chain, key.reveal())
     if faults:
-        raise InvalidConfig(fault_text(faults))
+        raise FaultyConfig(faults)
     try:
         context = server_context(
             chain,
@@ -76,7 +75,9 @@ def read_certificate(
         names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
     except (ssl.SSLError, ValueError) as exc:
         reason = tls_problem(key) or getattr(exc, "reason", None) or exc
-        raise InvalidConfig(f"cert_file: cannot use {files.cert_file} and {files.key_file}: {reason}") from exc
+        raise FaultyConfig(
+            [Fault("cert_file", f"cannot use {files.cert_file} and {files.key_file}: {reason}")]
+        ) from exc
     if not files.prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     validity = leaf.not_valid_before_utc, leaf.not_valid_after_utc

@@ -12,7 +12,6 @@ from msgspec import Struct, field
 
 from caserver.common.settings.sources import Settings
 from caserver.common.text.fields import Fault, Fields
-from caserver.errors import InvalidConfig
 from caserver.server.config.consul_keys import IGNORED, JOIN_KEYS, REFUSED, UNENFORCED
 
 _UNENFORCED = "this limit of Consul is not enforced; `caserver help configuration` lists the limits that apply"
@@ -61,9 +60,3 @@ class ConfigReader(Struct):
         count = len(fields.faults) if strict else of_values
         self.faults.extend(fields.faults[:count])
         self.warnings.extend(map(str, fields.faults[count:]))
-
-    def add_faults(self, exc: InvalidConfig) -> None:
-        """Take over the faults of a check that begins each line with the key."""
-        for line in exc.detail.splitlines():
-            name, _, problem = line.partition(": ")
-            self.faults.append(Fault(name, problem))

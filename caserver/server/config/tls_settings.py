@@ -9,9 +9,8 @@ from pathlib import Path
 from msgspec import Struct
 
 from caserver.common.settings.paths import may_reach
-from caserver.common.text.fields import Fields
+from caserver.common.text.fields import FaultyConfig, Fields
 from caserver.common.text.text_files import path_setting
-from caserver.errors import InvalidConfig
 from caserver.server.config.addresses import is_host, is_wildcard
 from caserver.server.config.known_keys import DEFAULTS
 from caserver.server.config.reader import ConfigReader
@@ -47,7 +46,7 @@ class TLSFiles(Struct, frozen=True):
     names: tuple[str, ...] = ()  # further ones for the certificate that the server issues
 
 
-CheckTLS = Callable[[TLSFiles], object]  # raises InvalidConfig for unusable files
+CheckTLS = Callable[[TLSFiles], object]  # raises FaultyConfig for unusable files
 
 _FILES = ("cert_file", "key_file", "ca_file", "ca_path")
 _LAYERED = (*_FILES, "verify_incoming", "tls_min_version", "tls_cipher_suites")
@@ -93,8 +92,8 @@ def read_tls(reader: ConfigReader, top: Fields, check_tls: CheckTLS | None) -> T
     if check_tls is not None and files_exist:
         try:
             check_tls(found)
-        except InvalidConfig as exc:
-            reader.add_faults(exc)
+        except FaultyConfig as exc:
+            reader.faults.extend(exc.faults)
     return found
 
 

@@ -21,15 +21,16 @@ from msgspec.structs import replace
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
-from caserver.common.text.fields import Secret
+from caserver.common.text.fields import FaultyConfig, Secret
 from caserver.errors import InvalidConfig
 from caserver.health.codes import GRACE
 from caserver.health.facts import Fault
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.seal_settings import concerns_secret
 from caserver.server.daemon.own_secret import SECRET_FILE
 from caserver.server.keys.sealed_secret import rescue
 from caserver.server.keys.sealed_secret.lines import is_sealed, key_id
-from caserver.server.keys.sealed_secret.sealing import BLOCK, SealFailed, fingerprint, opened
+from caserver.server.keys.sealed_secret.sealing import SealFailed, fingerprint, opened
 from caserver.server.keys.sealed_secret.verdicts import verdict
 
 START_RETRY = (1.0, 30.0)  # seconds until the first and the latest attempts of a start
@@ -218,7 +219,10 @@ class SealedSecret:
             raise
 
     def _concerns_secret(self, exc: InvalidConfig) -> bool:
-        return (BLOCK if self._stored.sealing is None else "cluster_secret") in exc.detail
+        is_sealed = self._stored.sealing is not None
+        return isinstance(exc, FaultyConfig) and any(
+            concerns_secret(fault, is_sealed=is_sealed) for fault in exc.faults
+        )
 
     async def _open(self, config: AgentConfig, in_use: tuple[Secret, ...] = ()) -> tuple[Secret, ...]:
         """Return the plain secrets of the settings, and note the verdict; SealFailed. ``in_use`` are those in force."""

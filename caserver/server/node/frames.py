@@ -16,8 +16,9 @@ from caserver.common.former_sentences.notes import derived
 from caserver.common.notes import Note, NoteValue
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest
+from caserver.former import keep_names
 from caserver.server.acl.permissions import Caller
-from caserver.server.operations.ca import LeavesSigned
+from caserver.server.operations.ca import LeavesSigned, Plan
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.operations.table import OPERATIONS
 from caserver.server.state.stored.level_numbers import CODES_LEVEL, FIRST_LEVEL
@@ -108,6 +109,8 @@ def encode_answer(answer: Answer | CaserverError, level: int = FIRST_LEVEL) -> b
 def _without_codes(answer: Answer) -> Answer:
     if isinstance(answer, Failure):
         return answer.without_code()
+    if isinstance(answer, Plan):
+        return msgspec.structs.replace(answer, fault_code=msgspec.UNSET)
     if isinstance(answer, LeavesSigned):
         results = (result.without_code() if isinstance(result, Failure) else result for result in answer.results)
         return msgspec.structs.replace(answer, results=tuple(results))
@@ -132,3 +135,6 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
             f"{_UNREADABLE} version {VERSION} at {place if place[:2] == '`$' else 'its start'}; "
             "run the same release of caserver on every server"
         ).with_code(ErrorCode.UNREADABLE_FRAME) from None
+
+
+keep_names(__name__)

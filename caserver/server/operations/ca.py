@@ -156,11 +156,13 @@ class Plan(Answer, frozen=True):
     rotation: RootChange | None = None
     index: int = 0  # in the log, from which the change is in force
     trial: TrialResult | msgspec.UnsetType = msgspec.UNSET  # of a change to ML-DSA; level 4
+    fault_code: str | msgspec.UnsetType = msgspec.UNSET  # of the error in ``faults``; travels from level 5 on
 
     @classmethod
     def refused(cls, error: CaserverError, modify_index: int = 0) -> Plan:
         """Return the plan of a change that would be refused with this error."""
-        return cls(Effect.NOTHING, modify_index, "the change is refused", faults=tuple(error.detail.splitlines()))
+        faults = tuple(error.detail.splitlines())
+        return cls(Effect.NOTHING, modify_index, "the change is refused", faults, fault_code=error.code.value)
 
     @property
     def rotated(self) -> bool:

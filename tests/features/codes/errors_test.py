@@ -1,6 +1,7 @@
 """Each error answer has a code, also through a follower, and the client finds that code with and without its header."""
 
 import json
+import pickle
 import socket
 
 import pytest
@@ -10,6 +11,7 @@ from caserver.client import Client, ClientSettings, ConnectionFailed, Unexpected
 from caserver.client.client import ConnectionCode
 from caserver.common.former_sentences.errors import code_of_answer
 from caserver.common.net import error_headers
+from caserver.common.notes import Note
 from caserver.errors import ErrorCode
 from caserver.server.api.serving.responses import error_reply
 from caserver.server.internode.releases import Release
@@ -147,3 +149,44 @@ def test_a_missing_socket_is_named(tmp_path, monkeypatch):
     failure = failure_of("unix://missing.sock")
 
     assert (failure.code, failure.values["socket"]) == (ConnectionCode.UNREACHABLE, "missing.sock")
+
+
+@pytest.mark.parametrize("name", ["ACL not found", "login was refused"])
+def test_the_name_of_a_service_does_not_choose_the_code(name):
+    text = f'Permission denied: an operator has denied the service "{name}" new leaves'
+
+    assert Failure("PermissionDenied", text).error.code is ErrorCode.PERMISSION_DENIED
+
+
+def test_an_error_whose_text_is_a_note_survives_the_hop():
+    with pytest.raises(errors.Conflict, match="a warning"):
+        decode_answer(encode_answer(errors.Conflict(Note.other("a warning")), 5))
+
+
+def test_a_private_class_of_error_travels_as_its_public_one():
+    class Finer(errors.InvalidConfig):
+        pass
+
+    assert encode_answer(Finer("no"), 4) == encode_answer(errors.InvalidConfig("no"), 4)
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        UnexpectedResponse(403, "no", 2.0, code="TokenRequired", values={"permission": "acl:read"}),
+        ConnectionFailed("no", "wait", code=ConnectionCode.REFUSED, values={"reason": "no"}),
+    ],
+)
+def test_a_failure_can_pass_between_processes(error):
+    copy = pickle.loads(pickle.dumps(error))  # noqa: S301 - our own bytes
+
+    assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+
+
+@pytest.mark.parametrize(("server", "code"), [*zip(SERVERS, ["InvalidConfig", "InvalidConfig", "Other"], strict=True)])
+async def test_a_plan_has_the_code_of_the_error_that_would_refuse_the_change(server, code):
+    async with guarded(**SERVERS[server]) as world:
+        refused = await put(world, "/v1/connect/ca/configuration?plan", {"Provider": "unknown"})
+        accepted = await put(world, "/v1/connect/ca/rotate?plan")
+
+    assert [json.loads(plan.text)["FaultCode"] for plan in (refused, accepted)] == [code, ""]

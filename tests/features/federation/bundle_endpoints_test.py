@@ -365,3 +365,15 @@ async def test_a_withdrawal_arrives_beside_an_unusable_root_but_such_a_root_alon
         assert us.foreign_roots == {expected.root}
         assert "malformed alternative name" in (await us.problems())["PartnerBundleStale"]
     assert "hush" not in json.dumps(await us.listed())
+
+
+@pytest.mark.parametrize("other_faults", [0, 3])
+async def test_an_unusable_root_stops_an_addition_and_is_named_among_other_faults(net, other_faults):
+    us = await net.cluster("us")
+    foreign = [Domain(f"other{number}.example") for number in range(other_faults)]
+    serve(net, document(EU, *foreign, Domain("eu..example")))
+
+    answer = await us.add(**WEB)
+
+    assert answer.status == 400
+    assert "malformed alternative name" in answer.text

@@ -121,3 +121,20 @@ def test_the_advice_for_pods_names_the_workloads_to_restart(workload, cluster, c
 
     assert found["RestartPods"] == {"command": command, "workloads": [target], "comment": comment}
     assert "PodsKeepOldRoots" in found
+
+
+async def test_the_next_leader_gives_a_revocation_the_same_codes():
+    async with fleet_of(dev=False, node="n2") as fleet:
+        await fleet.host("web-1")
+        await fleet.host("web-2")  # it does not follow, so the revocation stays unfinished
+        read(await fleet.ask({"host": "web-1"}))
+        before = read(await fleet.ask({"host": "web-1", "plan": "true"}))
+
+        fleet.world.leader_log.step_down()
+        fleet.world.log.become_leader()
+        await fleet.pass_time(1)
+        after = read(await fleet.ask({"host": "web-1", "plan": "true"}))
+
+    assert {"Stolen", "RemoveRoot", "ConnectionsStayOpen"} <= agreed(after).keys()
+    for member in ("StolenCodes", "StepCodes", "WarningCodes"):
+        assert after[member] == before[member]

@@ -396,3 +396,15 @@ async def test_a_slow_trial_that_has_passed_is_not_repeated_at_once(tmp_path, se
             await server.clock.advance(10)
 
     assert pending == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("line", "is_reported"), [('log_level = "cluster_secret"', False), ('cluster_secret = "short"', True)]
+)
+async def test_only_a_fault_in_a_setting_of_the_secret_counts_against_the_secret(server, service, line, is_reported):
+    async with server.running():
+        server.settings.write_text(f"{line}\n{server.base}{service.block()}")
+        with capture_logs() as lines:
+            await server.clock.advance(INTERVAL + 1)
+
+    assert any("faults" in logged for logged in lines) == is_reported

@@ -23,7 +23,7 @@ from caserver.common.notes import LISTED_MAX, Note, NoteValue
 from caserver.common.problems import ExpiryKind
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields, with_go_durations
-from caserver.errors import InvalidRequest
+from caserver.errors import ErrorCode, InvalidRequest
 from caserver.pki.certificates import serial_text
 from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.server.config.former_keys import SOURCES, without_sources
@@ -499,6 +499,7 @@ class Plan(Document, frozen=True):
     warning_codes: Codes
     step_codes: Codes
     effect_codes: Codes
+    fault_code: Annotated[str, Meta(description="The code of the error whose lines are in Faults; empty without one.")]
     trial: TrialResult | msgspec.UnsetType = msgspec.UNSET
 
     @classmethod
@@ -510,6 +511,7 @@ class Plan(Document, frozen=True):
             "step_codes": codes_of(plan.steps),
             "effect_codes": codes_of(plan.effects),
         }
+        members.setdefault("fault_code", ErrorCode.OTHER.value if plan.faults else "")
         return cls.from_attributes(SimpleNamespace(**members))
 
 

@@ -25,6 +25,10 @@ _PATTERNS = (
 )
 
 
+class LacksPermission(InvalidConfig):
+    """The token lacks a permission. The text has the policy line that grants it."""
+
+
 class Permission(Struct, frozen=True):
     """Capabilities for one path of a namespace."""
 
@@ -45,11 +49,6 @@ class Permission(Struct, frozen=True):
 def policy_line(method: str, path: str) -> str:
     """Return the policy line that allows one request."""
     return Permission("", path, (_CAPABILITIES[method],)).policy_line
-
-
-def asks_for_policy(message: str) -> bool:
-    """Return whether a message contains a policy line."""
-    return "{ capabilities = [" in message
 
 
 def for_token(namespace: str, *, renewable: bool) -> list[Permission]:
@@ -106,7 +105,7 @@ def for_cleanup(namespace: str, path: str) -> list[Permission]:
 async def require(session: VaultSession, needed: Sequence[Permission]) -> None:
     """Check the permissions of the token; InvalidConfig with a policy line for each missing one."""
     if missing := await find_missing(session, needed):
-        raise InvalidConfig(missing_text(session, missing))
+        raise LacksPermission(missing_text(session, missing))
 
 
 async def find_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:

@@ -299,6 +299,8 @@ class VaultProvider:
             chain = chain if is_successor else held
         elif root_mount.is_pki and chain is None and not root_faults:
             root_faults, warnings = await check_lifetime(root, root_mount, self._configuration.effective.root_ttl)
+        if Presence.HIDDEN in {root_mount.presence, intermediate_mount.presence}:
+            raise permissions.LacksPermission(fault_text([*faults, *root_faults]))
         if faults or root_faults:
             raise InvalidConfig(fault_text([*faults, *root_faults]))
         return _Survey(root_mount, intermediate_mount, chain, warnings)

@@ -21,7 +21,7 @@ from caserver.common.text.fields import Fault, short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.ports import Problem
-from caserver.server.providers.vault.permissions import asks_for_policy, check_token
+from caserver.server.providers.vault.permissions import LacksPermission, check_token
 from caserver.server.providers.vault.session import Lease, VaultSession
 
 _RENEW_AT = 1 / 3  # of the token's life, which leaves time for several attempts
@@ -36,11 +36,11 @@ async def checked_token(session: VaultSession, full_paths: Sequence[str]) -> Asy
     await check_token(session)
     try:
         yield
-    except InvalidConfig as exc:
+    except LacksPermission as exc:
         # Only a failure proves the mistake: a proxy may add the namespace.
         own = session.facts.namespace if session.facts else ""
         outside = [path for path in full_paths if own and not path.startswith(f"{own}/")]
-        if not outside or not asks_for_policy(exc.detail):
+        if not outside:
             raise
         problem = f"{session.source.name} belongs to the namespace {own}, and {outside[0]} is outside of it"
         remedy = f'set Namespace to "{own}", or use a token of a namespace that contains both engines'

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from caserver.common.text.fields import Fault, FaultyConfig
 from caserver.errors import InvalidConfig
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.tls_settings import TLSFiles
@@ -71,7 +72,7 @@ def test_unsupported_tls_settings_are_refused(tmp_path: Path, given: Mapping[str
 
 def test_unusable_tls_files_are_faults(tmp_path: Path) -> None:
     def check(files: TLSFiles) -> None:
-        raise InvalidConfig(f"key_file: {files.key_file} is wrong; replace it\nca_file: too")
+        raise FaultyConfig([Fault("key_file", f"{files.key_file} is wrong", "replace it"), Fault("ca_file", "too")])
 
     path = tmp_path / "n.json"
     path.write_text(json.dumps({**SINGLE, "cert_file": str(path), "key_file": str(path)}))
