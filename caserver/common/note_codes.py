@@ -120,7 +120,7 @@ class NoteCode(StrEnum):
     LEAVES_OUTLIVE_LINK = "LeavesOutliveLink", "until"
     OTHER_CAS_CAN_ISSUE = "OtherCAsCanIssue", "subject"
     CHAIN_ENDS_SOON = "ChainEndsSoon", "until"
-    CERTIFICATE_IGNORED = "CertificateIgnored", "subject"
+    CERTIFICATE_IGNORED = "CertificateIgnored", "subject certificate"
     OWN_ROOT_REPLACED = "OwnRootReplaced", "root"
     CA_KEY_OUTSIDE_DEVICE = "CAKeyOutsideDevice"
     CSR_KEY_OUTSIDE_DEVICE = "CSRKeyOutsideDevice"

@@ -405,6 +405,7 @@ def _chain_warnings(state: CAState, new: Lineage, way: Bridge, now: int) -> list
                 NoteCode.CERTIFICATE_IGNORED,
                 f"{named(load_certificate(each))} is not part of the chain, and is ignored",
                 subject=describe(each).subject,
+                certificate=named(load_certificate(each)),
             )
             for each in unused
         ),

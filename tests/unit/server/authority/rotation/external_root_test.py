@@ -550,3 +550,11 @@ async def test_a_csr_is_not_discarded_under_an_announced_change(node):
     begun, _ = apply(state, BeginChange("r1", 0, state.configuration_index, state.ca_epoch, state.configuration.stored))
 
     assert apply(begun, SetPendingKey("r2", 0, None))[1].reason is Reason.CHANGE_IN_PROGRESS
+
+
+async def test_each_ignored_certificate_is_named_although_the_subjects_are_equal(node, company):
+    links = [Company.root(company.now, name).cross_sign(company.pem) for name in ("Other 1", "Other 2")]
+
+    done = await install(node, company, *links)
+
+    assert sum("is ignored" in warning for warning in done.warnings) == 2
