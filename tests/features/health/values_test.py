@@ -11,7 +11,7 @@ from caserver.health.cluster import check_cleanups, check_problem, subjects_of
 from caserver.health.issuer import check_issuer
 from tests.features.health.site import FORMER, site_of
 from tests.testkit.api.acl_world import get
-from tests.testkit.api.revoking import read
+from tests.testkit.api.revoking import fleet_of, read
 
 LEVELS = pytest.mark.parametrize("options", [{}, {"releases": FORMER}], ids=["present level", "former level"])
 
@@ -29,6 +29,16 @@ async def test_a_follower_names_a_distrusted_root_and_the_command_that_withdraws
 
     step = json.loads("{" + printed.partition("{\n")[2])["Next"]
     assert f"run `caserver roots withdraw {root}` with -dry-run" in step
+
+
+async def test_a_revocation_that_the_leader_finishes_has_the_command_to_which_its_remedy_refers():
+    async with fleet_of() as fleet:
+        await fleet.host("web-1")
+        read(await fleet.ask({"service": "web", "finish": "true"}))
+        (problem,) = read(await get(fleet.world, "/v1/status/ready"))["Degraded"]
+
+    assert problem["Command"] == "caserver connect ca revoke -continue"
+    assert problem["Reason"].endswith(f"to watch it, run: {problem['Command']}")
 
 
 @LEVELS
