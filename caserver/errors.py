@@ -26,10 +26,10 @@ class ErrorCode(StrEnum):
         member.required = required
         return member
 
-    INVALID_REQUEST = "InvalidRequest", "The request is wrong; repeating it cannot help."
+    INVALID_REQUEST = "InvalidRequest", "The request is wrong, or a parameter names an unknown object."
     INVALID_QUERY = "InvalidQuery", "A query option or a header is invalid."
     INVALID_CSR = "InvalidCSR", "The CSR is malformed, or asks for another identity."
-    INVALID_CONFIG = "InvalidConfig", "The configuration is invalid."
+    INVALID_CONFIG = "InvalidConfig", "The configuration is invalid, or this change of the CA is not possible."
     INVALID_ARCHIVE = "InvalidArchive", "This cluster cannot restore the file."
     WRONG_RESET_INDEX = "WrongResetIndex", "The file that allows another bootstrap has a wrong index.", "reset_index"
     UNREADABLE_FRAME = "UnreadableFrame", "The request does not fit into a message between servers."

@@ -64,8 +64,9 @@ def _tunnel_cause(exc: OSError, route: Route, dialed: str) -> Cause:
 def _tls_cause(exc: ssl.SSLError) -> Cause:
     if isinstance(exc, ssl.SSLCertVerificationError):
         return Cause(ConnectionCode.UNTRUSTED_CERTIFICATE, "x509: ", _why_untrusted(exc), _tls_remedy(exc))
-    code = ConnectionCode.NOT_TLS if exc.reason in NOT_TLS else ConnectionCode.HANDSHAKE_FAILED
-    return Cause(code, "tls: ", exc.reason or str(exc), _tls_remedy(exc))
+    if exc.reason in NOT_TLS:
+        return Cause(ConnectionCode.NOT_TLS, "tls: ", exc.reason, "use the HTTPS port of the server, or write http://")
+    return Cause(ConnectionCode.HANDSHAKE_FAILED, "tls: ", exc.reason or str(exc), _tls_remedy(exc))
 
 
 def _why_untrusted(exc: ssl.SSLCertVerificationError) -> str:

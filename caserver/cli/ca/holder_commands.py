@@ -13,7 +13,7 @@ from caserver.cli.ca.holders import holders_of, name_of
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.calls.levels import cluster_level, require_level
-from caserver.cli.frame.failures import Phrase
+from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.printers.output import counted, format_flag, show, with_short_remedies
 from caserver.cli.printers.results import conclude, show_data
@@ -22,7 +22,7 @@ from caserver.health.holders import vanished_text
 if TYPE_CHECKING:
     from caserver.common.answers.holders import HolderGroup, Holders, Straggler
 
-_FAILURE = Phrase("Error dismissing the holder")
+_FAILURE = Action("dismiss the holder")
 _PRINTER = HolderPrinter()
 _FORMAT = format_flag("text", "json")
 _NOBODY: HolderGroup = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks

@@ -198,8 +198,13 @@ def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | N
         if text and (empty := [each for each in ("token", "token-file") if each in parsed.given]):
             yield f"-{empty[0]} is empty, so the token of the environment is used"
         elif variable(environ, "HTTP_TOKEN") not in ("", text):
-            ignored = _first_set(TOKENS, environ)
-            yield f"{ignored} is ignored, because {_first_set(TOKEN_FILES, environ)} is set; unset one of them"
+            yield from ignored_token_variable(environ)
+
+
+def ignored_token_variable(environ: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning if a variable has a token. Call it when the token comes from the file in another variable."""
+    if ignored := _first_set(TOKENS, environ):
+        yield f"{ignored} is ignored, because {_first_set(TOKEN_FILES, environ)} is set; unset one of them"
 
 
 def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:

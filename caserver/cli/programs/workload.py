@@ -7,9 +7,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli.calls.api import API_FLAGS, client_settings, token_file
+from caserver.cli.calls.api import API_FLAGS, client_settings, ignored_token_variable, token_file
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.frame.garbage import loading
+from caserver.client.client import variable
 
 if TYPE_CHECKING:
     from caserver.host.workload.settings import Settings
@@ -183,6 +184,8 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
     if parsed.text("token") and settings.access.credentials is not None:
         warning = "-token is ignored, because token_file, login, join or state_dir is set; remove one of them"
         return replace(settings, warnings=(*settings.warnings, warning))
+    if settings.access.credentials == Path(variable(environ, "HTTP_TOKEN_FILE")):
+        return replace(settings, warnings=(*settings.warnings, *ignored_token_variable(environ)))
     return settings
 
 

@@ -24,7 +24,8 @@ class FrozenPrinter(Printer):
         return released
 
     def variable(self, ending: str, stream: TextIO) -> str:
-        return f"CONSUL_{ending}"
+        own = f"CASERVER_{ending}"  # it wins, so advice to set Consul's variable would not help
+        return own if self._environ.get(own) else f"CONSUL_{ending}"
 
     def phrase(self, template: str) -> str:
         return self._phrases.get(template, template)

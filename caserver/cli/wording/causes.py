@@ -123,8 +123,6 @@ def _unanswered(error: ConnectionFailed, action: Attempt | None) -> Wording:
 
 def _remedy(error: ConnectionFailed) -> str:
     proxy = error.values.get("proxy")
-    if error.code is ConnectionCode.NOT_TLS:
-        return "use the HTTPS port of the server, or write http://"
     if error.code not in _NO_SERVER or error.code is ConnectionCode.UNKNOWN_HOST or proxy == "failed":
         return error.remedy
     if proxy == "unset":

@@ -189,8 +189,8 @@ def test_https_to_a_plain_http_server_is_a_tls_error(server: Scripted) -> None:
     with pytest.raises(ConnectionFailed, match="tls: ") as caught:
         Client(ClientSettings(address=server.address, https=True)).call("GET", ROOTS)
 
-    assert "-ca-file" in caught.value.remedy
     assert caught.value.code is ConnectionCode.NOT_TLS
+    assert "HTTPS port" in caught.value.remedy
 
 
 def test_a_missing_ca_file_is_a_client_error(tmp_path: Path) -> None:

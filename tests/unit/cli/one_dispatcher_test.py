@@ -34,7 +34,7 @@ ONE_WORDING = {
     "Cannot put the revocation on hold",
     'Cannot write -out="{out}"',
     "Error after deleting {done} of these hosts; repeat the command",
-    "Error dismissing the holder",
+    "Cannot dismiss the holder",
     "Error getting peers: Failed to retrieve raft configuration",
     "Error making the chains of the trial",
     'Error readmitting "{name}"',

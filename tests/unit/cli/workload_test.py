@@ -1,11 +1,13 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from caserver.cli.frame.flags import UsageError
 from caserver.cli.programs import workload
+from caserver.commands import FILES_FIRST
 from caserver.common.text.fields import Secret
 from caserver.host.workload.settings import Settings, Workload
 
@@ -32,6 +34,17 @@ def test_flags_describe_one_service(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert found.access.servers == ("ca1:8500", "ca2:8500")
     assert found.access.client.ca_file == tmp_path / "ca.pem"
     assert found.access.credentials == tmp_path / "token"  # read later
+
+
+def test_a_token_that_loses_against_the_file_of_an_admin_shell_causes_a_warning() -> None:
+    def warnings(*flags, **environ):
+        parsed = replace(COMMAND.parse(["-service=web", "-out=/run/web", *flags]), token_variables=FILES_FIRST)
+        return workload._read(parsed, {"CONSUL_HTTP_TOKEN_FILE": "/admin.token", **environ}).warnings
+
+    assert warnings(CASERVER_HTTP_TOKEN="weak") == (
+        "CASERVER_HTTP_TOKEN is ignored, because CONSUL_HTTP_TOKEN_FILE is set; unset one of them",
+    )
+    assert warnings() == warnings("-token-file=/web.token", CASERVER_HTTP_TOKEN="weak") == ()
 
 
 def test_the_environment_names_server_and_token() -> None:
