@@ -22,7 +22,7 @@ OWN_MARKS = "MUTANTS_MARKS"  # the variable that names a worker's copy of the ma
 
 
 class Result(NamedTuple):
-    """The import of a test file, or one phase of a test."""
+    """A test, or the import of a test file."""
 
     test: str
     has_failed: bool
@@ -55,17 +55,24 @@ class _Recorder:
         os.environ[OWN_MARKS] = str(own)
         self._times = {mark: mark.stat().st_mtime_ns for marks in (folder / MARKS, own) for mark in marks.iterdir()}
         self._results = folder / RESULTS
+        self._phases: list[pytest.TestReport] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self._record(report, report.duration)
+        self._phases.append(report)
+
+    def pytest_runtest_logfinish(self, nodeid: str) -> None:
+        """Use the files only now, because a fixture may have changed the user."""
+        seconds = sum(phase.duration for phase in self._phases)
+        self._record(nodeid, seconds, has_failed=any(phase.failed for phase in self._phases))
+        self._phases.clear()
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.nodeid.endswith(".py"):
-            self._record(report, 0.0)
+            self._record(report.nodeid, 0.0, has_failed=report.failed)
 
-    def _record(self, report: pytest.TestReport | pytest.CollectReport, seconds: float) -> None:
+    def _record(self, test: str, seconds: float, *, has_failed: bool) -> None:
         before = self._times
         self._times = {mark: mark.stat().st_mtime_ns for mark in before}
         touched = [mark.name for mark in before if self._times[mark] != before[mark]]
         with self._results.open("a") as results:
-            results.write(json.dumps(Result(report.nodeid, report.failed, seconds, touched)) + "\n")
+            results.write(json.dumps(Result(test, has_failed, seconds, touched)) + "\n")

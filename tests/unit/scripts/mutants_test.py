@@ -21,8 +21,15 @@ def is_child(age):
     return age < 14
 """
 TESTS = """\
-import subprocess, sys
+import os, pytest, subprocess, sys
 from caserver.ages import is_child
+@pytest.fixture
+def nobody():
+    os.seteuid(os.getuid() or 65534)
+    yield
+    os.seteuid(os.getuid())
+def test_as_another_user(nobody):
+    pass
 def test_broken():
     assert is_child(50)
 def test_child():
