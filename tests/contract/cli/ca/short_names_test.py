@@ -13,9 +13,12 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from caserver.cli import main
+from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.first_election import wait_for_first_election
+from caserver.cli.ca.revoke_texts import RevocationPrinter
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.printers.output import say
 from caserver.cli.wording.printer import Printer, printing_with
 from caserver.pki.certificates import key_id, load_certificate
 from tests.testkit.builders import mesh
@@ -411,6 +414,28 @@ def test_only_the_short_name_of_revoke_adds_tls_sessions_to_the_warning(server, 
 
     assert f"{OPEN}. TLS sessions" in server.run("revoke", "-host=web-1", *flags)[1]
     assert f"{OPEN}\n" in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
+
+
+@pytest.mark.parametrize(("warnings", "reminds"), [([OPEN], False), (["act now", OPEN], True)])
+def test_the_result_of_revoke_points_to_earlier_warnings_only_if_there_were_some(server, warnings, reminds):
+    server.answers[f"{CA}/revoke"] = DONE | {"Warnings": warnings}
+
+    assert ("earlier warnings" in server.run("revoke", "-host=web-1")[1]) == reminds
+
+
+@pytest.mark.parametrize(
+    ("changes", "headline"),
+    [
+        ({}, "\x1b[32mRevoked"),
+        ({"Unknown": "x"}, "\x1b[33mRevoked"),
+        ({"HoldersBehind": 1, "Behind": [FAILING], "RootIDs": [OLD]}, "\x1b[31mNot finished"),
+    ],
+)
+def test_only_a_complete_revocation_is_green(changes, headline):
+    with screen() as terminal, redirect_stdout(terminal.stream), printing_with(Printer({})):
+        say(RevocationPrinter().result(DONE | changes, Retry()))
+
+    assert headline in terminal.written
 
 
 def test_an_unfinished_revocation_exits_with_1(server):

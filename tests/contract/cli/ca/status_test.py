@@ -122,7 +122,8 @@ def test_watching_replaces_the_page_in_a_terminal(server: Scripted) -> None:
     assert "] 40 %\n4 of 10 services" in second
 
 
-def test_watching_goes_on_after_the_loss_of_the_server(server: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize("outage", [("stopping", 503), ("No cluster leader", 500)])
+def test_watching_goes_on_after_the_loss_of_the_server(server, capsys, outage):
     pauses = list[float]()
 
     def pause(seconds: float) -> None:
@@ -132,7 +133,7 @@ def test_watching_goes_on_after_the_loss_of_the_server(server: Scripted, capsys:
             server.answers("Permission denied", 403)
 
     server.answers_in_turn(status(3))
-    server.answers("stopping", 503)
+    server.answers(*outage)
     with pytest.raises(CommandFailed, match="Permission denied"):
         watch(API(Parsed({"http-addr": server.address}), {}), pause)
     shown = capsys.readouterr()
@@ -162,6 +163,16 @@ def test_leaves_are_a_table_with_a_hint_to_the_next_page(server: Scripted, capsy
         "1 of 5 services; see the next ones with -offset=4\n"
         "The list is incomplete: the ledger is full, and the leaves that expire first were removed from it.\n"
     )
+
+
+@pytest.mark.parametrize(("matched", "has_more"), [(4, False), (5, True)])
+def test_services_names_the_next_page_only_if_there_is_one(server, capsys, matched, has_more):
+    leaf = {"Service": "web", "Leaves": 2, "RootID": NEW, "IssuedAt": "2026-11-23T11:00:00Z",
+            "RenewsAt": "2026-11-26T04:00:00Z", "ExpiresAt": "2026-11-26T11:00:00Z"}  # fmt: skip
+    server.answers(json.dumps({"Total": 9, "Matched": matched, "Truncated": False, "Leaves": [leaf]}))
+
+    assert main(["services", "-offset=3", "-limit=1", f"-http-addr={server.address}"], {}) == 0
+    assert ("add -offset=4" in capsys.readouterr().out) == has_more
 
 
 @pytest.mark.parametrize(("reason", "is_expected"), [("Moving", True), ("Silent", False), ("CommandFailed", False)])
