@@ -1,4 +1,4 @@
-"""Derives codes and values from the sentences of servers that send none. No other code reads a sentence of a server.
+"""Derives codes and values from the sentences of servers that send none. Commands decide by these, never by a sentence.
 
 The patterns describe what releases have sent, so a new wording never changes them.
 

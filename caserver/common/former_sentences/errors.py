@@ -6,14 +6,14 @@ import re
 
 from caserver.errors import CaserverError, ErrorCode
 
-_LACKS = r"""lacks permission '(?P<permission>[^']*)'(?: on "(?P<name>.*)")?"""
+_LACKS = r"""lacks permission '(?P<permission>[^']+)'(?: on "(?P<name>.*)")?"""
 # Status, code, and a pattern for the beginning of the text. Its groups are the values. The first match counts.
 _SENTENCES = (
     (400, ErrorCode.WRONG_RESET_INDEX, r"Invalid bootstrap reset index \(.*reset index: (?P<reset_index>[0-9]+)"),
     (400, ErrorCode.METHOD_NOT_ALLOWED, "a running cluster cannot remove"),  # 0.1.0 had the route only to say so
     (400, ErrorCode.UNREADABLE_FRAME, "a frame between servers does not fit"),
     (403, ErrorCode.TOKEN_REQUIRED, rf"Permission denied: anonymous token {_LACKS}"),
-    (403, ErrorCode.MISSING_PERMISSION, rf"Permission denied: token with AccessorID '(?P<accessor>[^']*)' {_LACKS}"),
+    (403, ErrorCode.MISSING_PERMISSION, rf"Permission denied: token with AccessorID '(?P<accessor>[^']+)' {_LACKS}"),
     (403, ErrorCode.BOOTSTRAP_DONE, r"Permission denied: ACL bootstrap .*reset index: (?P<reset_index>[0-9]+)"),
     (403, ErrorCode.UNTIMELY_PROOF, r".*; next proof: iat=(?P<next_proof>[0-9]{1,11})$"),
     (403, ErrorCode.LOGIN_REFUSED, '[^"]*login was refused'),

@@ -15,7 +15,7 @@ from caserver.common.notes import Note, NoteValue
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Coded
 
-_IDENTITY = r"(?P<kind>host|token|service) (?:(?P<name>\S+) \()?(?P<id>\S+?)(?(name)\))"
+_IDENTITY = r"(?P<kind>host|token|service) (?:(?<=host )(?P<name>\S+) \()?(?P<id>\S+?)(?(name)\))"
 _REISSUE = r"(?: Holders get new leaves within (?P<seconds>\d+) s\.)?"
 _PARTNERS = r"the partners (?P<partners>.+?)"
 _SENTENCES = (

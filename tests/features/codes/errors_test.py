@@ -7,6 +7,7 @@ import socket
 import pytest
 
 from caserver import errors
+from caserver.cli.wording.causes import in_plain_words
 from caserver.client import Client, ClientSettings, ConnectionFailed, UnexpectedResponse
 from caserver.client.client import ConnectionCode
 from caserver.common.former_sentences.errors import code_of_answer
@@ -128,6 +129,22 @@ def test_any_name_reaches_the_client_and_leaves_the_headers_short_and_printable(
 
         assert failure_of(server.address).values == values
     assert all(text.isascii() and text.isprintable() and len(text) <= 1024 for text in server.headers.values())
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "{nonsense}",
+        "Permission denied: token with AccessorID '' lacks permission 'acl:read'",
+        "Permission denied: anonymous token lacks permission ''",
+    ],
+)
+def test_an_answer_without_values_never_gets_a_code_that_requires_them(text):
+    for code in ErrorCode:
+        error = UnexpectedResponse(403, text, code=code)
+
+        assert any(in_plain_words(error, None))
+        assert not error.code.required
 
 
 def test_a_refused_connection_differs_from_a_missing_answer():

@@ -70,3 +70,8 @@ def test_a_sentence_that_has_a_code_is_not_read():
 )
 def test_a_sentence_of_a_former_release_gets_its_code(sentence, code):
     assert note_of(sentence, None).code == code
+
+
+def test_only_a_host_has_a_name_before_its_id():
+    assert note_of("host web (1a)", None).values == {"kind": "host", "name": "web", "id": "1a"}
+    assert not note_of("service web (old)", None).value("name")
