@@ -43,6 +43,7 @@ from caserver.pki.spiffe import choice_problem, cluster_id_from
 from caserver.server.config.acl_settings import token_sha256
 from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.seal_settings import MissingBlock
 from caserver.server.config.servers import Peer
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.keys.https_ca import HttpsCA
@@ -129,7 +130,7 @@ def _checked(parsed: Parsed, defaults: Mapping[str, object], sealing: Sealing | 
 
 def _for_flags(fault: Fault, given: Mapping[str, object]) -> str:
     """Translate a fault of the settings: the user has given flags and arguments, and knows no keys."""
-    if fault.field == "cluster_secret" and given.get(SECRET_FLAG.key):  # any other fault has the key of the file
+    if isinstance(fault, MissingBlock) and given.get(SECRET_FLAG.key):
         return "-secret-file: it is sealed; give -seal-with and -open-with"
     key, bracket, place = fault.field.partition("[")
     field = _FLAG_OF.get(key, key.removeprefix("peer.")) + bracket + place

@@ -22,14 +22,14 @@ CHECK_INTERVAL: float = DEFAULTS[f"{BLOCK}.check_interval"]
 _NO_FILE = re.compile(rf"{sources.PREFIX}\w+|flag|-hcl( \(number \d+\))?")
 
 
-class _MissingBlock(Fault):
+class MissingBlock(Fault):
     """The secret is sealed, and no command opens it."""
 
 
 def concerns_secret(fault: Fault, *, is_sealed: bool) -> bool:
     """Return whether a fault would keep the next start from opening a sealed secret; ``is_sealed`` is about this start."""
     key = "cluster_secret" if is_sealed else BLOCK
-    return key in fault.field or isinstance(fault, _MissingBlock)
+    return key in fault.field or isinstance(fault, MissingBlock)
 
 
 def read_sealing(reader: ConfigReader, given: Mapping[str, object], data_dir: Path | None) -> Sealing | None:
@@ -89,7 +89,7 @@ def check_secrets(reader: ConfigReader, lines: Sequence[Secret], sealing: Sealin
     if reader.incomplete:
         return
     if sealing is None and any(map(is_sealed, lines)):
-        reader.faults.append(_MissingBlock("cluster_secret", NO_COMMANDS))
+        reader.faults.append(MissingBlock("cluster_secret", NO_COMMANDS))
     if sealing is not None and not (lines or reader.settings.values.get("cluster_secret_file")):
         remedy = (
             "name its file in cluster_secret_file; a single server first moves the file cluster_secret out of data_dir"
