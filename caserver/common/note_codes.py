@@ -161,7 +161,7 @@ class NoteCode(StrEnum):
     TRIAL_ACCEPTED = "TrialAccepted", "services"
     TRIAL_FINDING = "TrialFinding", "verdict service holders reason"
     MORE_TRIAL_FINDINGS = "MoreTrialFindings", "verdict count"
-    NOT_TRIED = "NotTried", "reason"
+    NOT_TRIED = "NotTried", "use"
     SERVICES_REFUSE_TRIAL = "ServicesRefuseTrial", "services"
     NEEDLESS_CONSENT = "NeedlessConsent", "services"
     MLDSA_LINK_STAYS = "MLDSALinkStays"

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 _NAME = "trial"
 _FAILURE = Phrase("Error making the chains of the trial")
-WARNINGS = tuple(Check("not tried", problem, remedy, is_warning=True) for problem, remedy in UNTRIED.items())
+WARNINGS = tuple(Check("not tried", problem, remedy, is_warning=True) for problem, remedy in UNTRIED.values())
 
 
 def fetch_trial(api: API, root: str, leaf: str) -> Trial:

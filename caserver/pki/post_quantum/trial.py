@@ -68,10 +68,16 @@ DOUBTS = {
     Verdict.NO_REQUEST: "the program asks for no client certificate",
     Verdict.NO_HANDSHAKE: "no TLS handshake at the address in `check` shows its leaf",
 }
-# Failures after the handshake, which no trial sees, and their remedies.
+# Uses that fail after the handshake, which no trial sees, with the problem and the remedy.
 UNTRIED = {
-    "password logins to PostgreSQL fail below an ML-DSA root": "give its clients channel_binding=disable, or a login by certificate",
-    "a certificate in an HTTP header can exceed the usual limit of 8 KiB": "let proxies pass only the name of the client",
+    "PostgreSQLPassword": (
+        "password logins to PostgreSQL fail below an ML-DSA root",
+        "give its clients channel_binding=disable, or a login by certificate",
+    ),
+    "CertificateInHeader": (
+        "a certificate in an HTTP header can exceed the usual limit of 8 KiB",
+        "let proxies pass only the name of the client",
+    ),
 }
 
 

@@ -153,8 +153,8 @@ def lines(result: TrialResult) -> list[Note]:
                 )
             )
     return found + [
-        Note(NoteCode.NOT_TRIED, f"  warning    {problem}; {remedy}", reason=problem)
-        for problem, remedy in UNTRIED.items()
+        Note(NoteCode.NOT_TRIED, f"  warning    {problem}; {remedy}", use=use)
+        for use, (problem, remedy) in UNTRIED.items()
     ]
 
 
