@@ -342,7 +342,7 @@ def test_every_error_class_has_a_status() -> None:
         return [root, *(each for child in root.__subclasses__() for each in classes(child))]
 
     for kind in classes(errors.CaserverError):
-        error = kind("x")
+        error = kind.__new__(kind)  # their constructors differ
         assert 400 <= status.status_of(error) <= 503
 
 
