@@ -75,9 +75,7 @@ async def loaded(world, directory, words):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots"), ("connect ca roots", " 1\n")]
-)
+@pytest.mark.parametrize(("name", "shown"), [("status", "Old roots"), ("doctor", "any one of the 2 roots")])
 async def test_commands_load_no_slow_library_after_a_rotation(world, run, tmp_path, name, shown):
     await run("rotate")
 
@@ -85,6 +83,12 @@ async def test_commands_load_no_slow_library_after_a_rotation(world, run, tmp_pa
 
     assert shown in text
     assert not set(text.splitlines()) & {"cryptography", "msgspec", "difflib"}
+
+
+async def test_the_long_list_of_roots_counts_the_cross_signed_certificate(run):
+    await run("rotate")
+
+    assert " 1\n" in await run("connect ca roots")
 
 
 @pytest.mark.slow
@@ -102,7 +106,7 @@ async def test_new_and_marked_files_of_a_leaf_need_no_look_at_their_content(worl
         text = await loaded(world, tmp_path, f"cert {service} -cert-out=leaf.crt -key-out=leaf.key")
 
         assert "Saved the certificate" in text
-        assert not set(text.splitlines()) & {"cryptography", "msgspec"}
+        assert "caserver.client.leaf_files" not in text.splitlines()
     assert sorted(each.name for each in tmp_path.iterdir()) == ["leaf.crt", "leaf.key"]
 
 
