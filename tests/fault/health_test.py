@@ -134,6 +134,8 @@ def test_a_rotation_within_vault_shows_only_a_warning(site):
 
 
 def test_routine_work_shows_no_failure(site):
+    # After an earlier rotation, the agent may order its leaf just while Vault is down. It reports that as a failure at once.
+    wait_for("the agent to have its new leaf", lambda: site.has_agent_followed() or None, within=120, poll=1.0)
     with site.watched() as seen:
         site.restart_servers()
         active = site.vault.active()

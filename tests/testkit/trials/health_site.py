@@ -67,6 +67,9 @@ class HealthSite:
         reply = self.servers.leader().get(f"/v1/agent/connect/ca/leaf/{unique('probe')}", token=self.sealed.token)
         return reply.status == HTTPStatus.OK
 
+    def has_agent_followed(self) -> bool:
+        return self.servers.leader().get("/v1/connect/ca/holders", token=self.sealed.token).json()["Confirmed"] == 1
+
     def doctor(self, words: str = "doctor", *, fails: bool | None = False) -> list[dict]:
         printed = self.type(f"caserver {words} -format=json 2>/dev/null", fails=fails)
         return json.loads(printed)["Checks"]
