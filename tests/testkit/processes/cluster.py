@@ -5,6 +5,7 @@ Closing the cluster ends every process. If this program dies first, the kernel e
 
 from __future__ import annotations
 
+import atexit
 import base64
 import contextlib
 import http.client
@@ -92,6 +93,11 @@ def give_back(ports: Iterable[int]) -> None:
     for port in ports:
         if (claim := _claims.pop(port, None)) is not None:
             claim.close()
+
+
+@atexit.register
+def _release_all_ports() -> None:
+    give_back(list(_claims))
 
 
 def free_ports(count: int, preferred: Sequence[int] = ()) -> list[int]:
