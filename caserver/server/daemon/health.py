@@ -197,14 +197,11 @@ def _distrusted(root_id: str) -> Problem:
 def _unfinished(state: CAState) -> Problem:
     danger = "services still accept stolen leaves"
     course = course_of(state)
-    if course is None:
-        situation = ""
-    elif course.is_held:
-        situation = "the revocation is on hold; "
-    else:
-        situation = "the leader finishes the revocation when the holders have followed; to watch it, "
+    if course and not course.is_held:
+        return "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
     command = "caserver connect ca revoke -continue"
-    return Detailed.of("RevocationUnfinished", f"{danger}; {situation}run: {command}", command=command)
+    hold = "the revocation is on hold; " if course else ""
+    return Detailed.of("RevocationUnfinished", f"{danger}; {hold}run: {command}", command=command)
 
 
 def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:

@@ -31,14 +31,14 @@ async def test_a_follower_names_a_distrusted_root_and_the_command_that_withdraws
     assert f"run `caserver roots withdraw {root}` with -dry-run" in step
 
 
-async def test_a_revocation_that_the_leader_finishes_has_the_command_to_which_its_remedy_refers():
+async def test_a_revocation_that_the_leader_finishes_has_a_remedy_without_the_leader():
     async with fleet_of() as fleet:
         await fleet.host("web-1")
         read(await fleet.ask({"service": "web", "finish": "true"}))
         (problem,) = read(await get(fleet.world, "/v1/status/ready"))["Degraded"]
 
-    assert problem["Command"] == "caserver connect ca revoke -continue"
-    assert problem["Reason"].endswith(f"to watch it, run: {problem['Command']}")
+    assert "-continue" not in problem["Reason"]
+    assert check_problem("CA", problem).remedy == "to watch it, run: caserver connect ca revoke -continue"
 
 
 @LEVELS
