@@ -3,11 +3,14 @@
 import asyncio
 import json
 import shutil
+import signal
+import sys
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
 import pytest_asyncio
+from structlog.testing import capture_logs
 
 from caserver.client import ClientError, ClientSettings
 from caserver.client.runtime import Runtime
@@ -314,4 +317,17 @@ def test_under_systemd_a_machine_leaves_only_at_its_shutdown(tmp_path, monkeypat
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
 
-    assert [is_shutting_down({"INVOCATION_ID": "1"}), is_shutting_down({})] == [expected, True]
+    with capture_logs() as logs:
+        assert [is_shutting_down({"INVOCATION_ID": "1"}), is_shutting_down({})] == [expected, True]
+
+    assert [line["error"] for line in logs] == (["failed with exit code 1"] if script == "exit 1" else [])
+
+
+def test_the_signal_that_stops_the_whole_unit_does_not_hide_a_shutdown(tmp_path, monkeypatch):
+    script = "import os, signal; os.kill(os.getpid(), signal.SIGTERM); print('stopping')"
+    (tmp_path / "systemctl").write_text(f"#!{sys.executable} -S\n{script}\n")
+    (tmp_path / "systemctl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    assert is_shutting_down({"INVOCATION_ID": "1"})
+    assert signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, ())
