@@ -185,6 +185,7 @@ class Untidy:
         for host in hosts:
             exchange = partial(shake, host.port, self._site.hosts["shop"].files("shop"))
             wait_until_accepted(exchange)
+            host.await_end_of_reload()
             self._site.servers[host.name] = host.port, HTTP
             self._trial.call({f"to {host.name}": exchange})
 
