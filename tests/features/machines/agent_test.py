@@ -311,8 +311,16 @@ def test_wrong_settings_are_refused(flags, text):
     assert JWT not in str(failure.value)
 
 
-@pytest.mark.parametrize(("script", "expected"), [("echo stopping", True), ("echo running", False), ("exit 1", False)])
-def test_under_systemd_a_machine_leaves_only_at_its_shutdown(tmp_path, monkeypatch, script, expected):
+@pytest.mark.parametrize(
+    ("script", "expected", "errors"),
+    [
+        ("echo stopping", True, []),
+        ("echo running", False, []),
+        ("exit 1", False, ["failed with exit code 1"]),
+        ("echo No bus >&2; exit 1", False, ["failed with exit code 1: No bus"]),
+    ],
+)
+def test_under_systemd_a_machine_leaves_only_at_its_shutdown(tmp_path, monkeypatch, script, expected, errors):
     (tmp_path / "systemctl").write_text(f"#!/bin/sh\n{script}\n")
     (tmp_path / "systemctl").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -320,7 +328,7 @@ def test_under_systemd_a_machine_leaves_only_at_its_shutdown(tmp_path, monkeypat
     with capture_logs() as logs:
         assert [is_shutting_down({"INVOCATION_ID": "1"}), is_shutting_down({})] == [expected, True]
 
-    assert [line["error"] for line in logs] == (["failed with exit code 1"] if script == "exit 1" else [])
+    assert [line["error"] for line in logs] == errors
 
 
 def test_the_signal_that_stops_the_whole_unit_does_not_hide_a_shutdown(tmp_path, monkeypatch):

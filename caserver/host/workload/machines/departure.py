@@ -26,7 +26,8 @@ def is_shutting_down(environ: Mapping[str, str], *, is_ephemeral: bool = True) -
     try:
         return _system_state() == b"stopping"
     except (NoOutput, OSError) as exc:
-        _log.warning("cannot ask systemctl whether the machine shuts down; rotations will wait for it", error=str(exc))
+        error = f"{exc}: {exc.said}" if isinstance(exc, NoOutput) and exc.said else str(exc)
+        _log.warning("cannot ask systemctl whether the machine shuts down; rotations will wait for it", error=error)
         return False
 
 
