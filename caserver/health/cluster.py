@@ -90,11 +90,8 @@ def check_problems(name: str, degraded: Iterable[Degradation]) -> list[Check]:
 
 def check_problem(name: str, problem: Degradation, lasted: float = inf) -> Check:
     """Return one problem as a finding. ``lasted`` is its age in seconds."""
-    code = problem["Code"]
-    command = read_details(problem).command
-    is_left_to_leader = code == "RevocationUnfinished" and not command
-    remedy = "to watch it, run: caserver connect ca revoke -continue" if is_left_to_leader else ""
-    return finding(code, name, f"{code}: {problem['Reason']}", remedy, lasted=lasted)._replace(command=command)
+    found = finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=lasted)
+    return found._replace(command=read_details(problem).command)
 
 
 def subjects_of(code: str, degraded: Iterable[Degradation]) -> set[str]:

@@ -86,7 +86,7 @@ READY_CODES = {
     "RevocationUnfinished": Code(
         "A [revocation](roots.md#revocation) has not withdrawn the old roots yet, or holders have not confirmed "
         "the withdrawal. So stolen leaves may still work. The leader finishes it, and `status` shows what it waits for.",
-        "run the command in the reason, unless it is still running",
+        "run the command in the reason, unless it is still running; if there is none, wait for the leader",
     ),
     "RootDistrusted": Code(
         "A root was marked as stolen, but it is still in the trust bundle. The reason has the command that withdraws "

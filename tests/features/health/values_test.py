@@ -11,7 +11,7 @@ from caserver.health.cluster import check_cleanups, check_problem, subjects_of
 from caserver.health.issuer import check_issuer
 from tests.features.health.site import FORMER, site_of
 from tests.testkit.api.acl_world import get
-from tests.testkit.api.revoking import fleet_of, read
+from tests.testkit.api.revoking import read
 
 LEVELS = pytest.mark.parametrize("options", [{}, {"releases": FORMER}], ids=["present level", "former level"])
 
@@ -31,14 +31,16 @@ async def test_a_follower_names_a_distrusted_root_and_the_command_that_withdraws
     assert f"run `caserver roots withdraw {root}` with -dry-run" in step
 
 
-async def test_a_revocation_that_the_leader_finishes_has_a_remedy_without_the_leader():
-    async with fleet_of() as fleet:
-        await fleet.host("web-1")
-        read(await fleet.ask({"service": "web", "finish": "true"}))
-        (problem,) = read(await get(fleet.world, "/v1/status/ready"))["Degraded"]
+@pytest.mark.slow
+async def test_a_caller_that_cannot_read_the_revocation_is_told_to_wait_for_the_leader():
+    async with site_of("n2") as site:
+        await site.fleet.host("web-1")
+        read(await site.fleet.ask({"service": "web", "finish": "true"}))
+        for command in ("status", "doctor"):
+            _, printed = await site.run(command, "")
 
-    assert "-continue" not in problem["Reason"]
-    assert check_problem("CA", problem).remedy == "to watch it, run: caserver connect ca revoke -continue"
+            assert "wait for the leader" in " ".join(printed.split())
+            assert "-continue" not in printed
 
 
 @LEVELS
