@@ -26,6 +26,7 @@ from caserver.server.raft.ports import Committed, Leadership
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from scripts.benchmarks.floor import COMMAND, KEYRING, NAMES, ROUNDS, floor
 from tests.testkit.processes.cluster import LOOPBACK, agent_command, free_ports
+from tests.testkit.processes.family import children_of
 
 IN_FLIGHT = 64
 SETTLE = 1.0  # seconds between the election and the first measurement
@@ -95,8 +96,7 @@ def written_pids(directory: str) -> list[int]:
 
 def with_children(pids: Iterable[int]) -> list[int]:
     """Return these process IDs and those of their children, such as the check process of a leader."""
-    listed = (f"{pid} " + Path(f"/proc/{pid}/task/{pid}/children").read_text() for pid in pids)
-    return [int(each) for text in listed for each in text.split()]
+    return [member for pid in pids for member in (pid, *children_of(pid))]
 
 
 def processor_seconds(pids: Iterable[int]) -> float:

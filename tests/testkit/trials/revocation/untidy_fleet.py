@@ -8,9 +8,9 @@ import shutil
 import signal
 from collections.abc import Iterable
 from contextlib import ExitStack
-from pathlib import Path
 
 from tests.testkit.processes.cluster import agent_command, wait_for
+from tests.testkit.processes.family import children_of
 from tests.testkit.programs.examples import run_nginx
 from tests.testkit.traffic.service_mesh import NGINX
 from tests.testkit.trials.revocation.site import AGENT_FILE, RELOADS_NGINX, Site
@@ -88,8 +88,7 @@ class Host:
     def await_end_of_reload(self) -> None:
         """nginx starts its new worker 0.1 s before it stops the former one. Meanwhile, both take connections."""
         master = int((self.machine.directory / "nginx.pid").read_text())
-        workers = Path(f"/proc/{master}/task/{master}/children")
-        wait_for("the end of the former worker", lambda: len(workers.read_text().split()) == 1 or None)
+        wait_for("the end of the former worker", lambda: len(children_of(master)) == 1 or None)
 
     def _set_system_state(self, state: str) -> None:
         (self.machine.directory / "bin/systemctl").write_text(f"#!/bin/sh\necho {state}\n")
