@@ -22,7 +22,7 @@ from caserver.server.authority.device_sharing import DeviceSharing
 from caserver.server.operations.cluster import CheckKey, KeyChecked, ReadDeviceUse
 from caserver.server.operations.request import PEER_TIMEOUT, Request
 from caserver.server.operations.table import Handlers
-from caserver.server.providers.ports import Providers
+from caserver.server.providers.ports import DeviceFailed, Providers
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.levels import common_level
 from caserver.server.replication.log import Log
@@ -220,8 +220,8 @@ class KeyReach:
         return ""
 
     def _reason(self, failure: CaserverError) -> str:
-        node = self._log.leadership.node
-        return f"{node} cannot sign: {failure.detail.removeprefix(f'{node}: ')}"
+        problem = failure.problem if isinstance(failure, DeviceFailed) else failure.detail
+        return f"{self._log.leadership.node} cannot sign: {problem}"
 
     def _note(self, check: CheckKey, problem: str) -> None:
         if problem and problem != self._problem:

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 
 from caserver.common.key_types import PrivateKey
 from caserver.common.notes import Note
-from caserver.errors import CaserverError
+from caserver.errors import CaserverError, ProviderUnavailable
 from caserver.pki.certificates import LeafTemplate
 from caserver.server.ca_settings.configuration import CAConfiguration, ConfigFormat
 from caserver.server.keys.private_keys import SignOnlyKey
@@ -190,6 +190,14 @@ class Sharers(Protocol):
 
     async def made_key_within(self, seconds: float) -> bool:
         """Return whether one of them was making a key within the last seconds."""
+
+
+class DeviceFailed(ProviderUnavailable):
+    """The device of one server has failed. ``problem`` is the text without the name of that server."""
+
+    def __init__(self, problem: str, server: str = "") -> None:
+        super().__init__(f"{server}: {problem}" if server else problem)
+        self.problem = problem
 
 
 class SharedDevice(Protocol):

@@ -17,7 +17,7 @@ from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import ClassicalPublicKey
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
 from caserver.server.providers.pkcs11.labels import trial_label
-from caserver.server.providers.ports import TrialKey
+from caserver.server.providers.ports import DeviceFailed, TrialKey
 from caserver.server.state.stored.model import KeyName
 
 NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
@@ -112,7 +112,7 @@ class Device:
             problem = NOT_SET_UP
         except ProviderUnavailable as exc:
             problem = exc.detail
-        raise ProviderUnavailable(f"{self.server}: {problem}" if self.server else problem)
+        raise DeviceFailed(problem, self.server)
 
 
 def _export_warnings(key: FoundKey) -> tuple[Note, ...]:
