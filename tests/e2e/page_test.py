@@ -195,10 +195,19 @@ def test_the_last_backup_and_its_failure_are_shown(cluster: Cluster, browser: Br
         page.unroute_all(behavior="wait")
 
 
-def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, browser: Browser) -> None:
+@pytest.mark.parametrize(
+    ("facts", "why"),
+    [
+        ({"Kind": "", "Permission": "login on a host"}, "unknown host or invalid proof"),
+        ({"Kind": "", "Permission": "login on cloud"}, "invalid JWT for cloud"),
+        ({"Kind": "HostLogin", "Permission": "nonsense"}, "unknown host or invalid proof"),
+        ({"Kind": "JWTLogin", "Permission": "nonsense", "AuthMethod": "cloud"}, "invalid JWT for cloud"),
+    ],
+)
+def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, browser: Browser, facts, why) -> None:
     def refused(route: Route) -> None:
         found = route.fetch().json()
-        entry = {**found["Entries"][0], "Allowed": False, "Permission": "login on a host"}
+        entry = {**found["Entries"][0], "Allowed": False, **facts}
         route.fulfill(json={**found, "Entries": [entry]})
 
     def automatic(route: Route) -> None:
@@ -208,7 +217,7 @@ def test_a_refused_login_and_an_automatic_step_read_as_such(cluster: Cluster, br
     with opened(browser, cluster.nodes[0]) as page:
         page.route("**/v1/operator/audit*", refused)
         page.route("**/v1/connect/ca/forecast*", automatic)
-        expect(page.get_by_role("region", name="Audit")).to_contain_text("refused: unknown host or invalid proof")
+        expect(page.get_by_role("region", name="Audit")).to_contain_text(f"refused: {why}")
         expect(page.get_by_role("region", name="Upcoming")).to_contain_text("caserver will renew it")
         page.unroute_all(behavior="wait")
 

@@ -14,6 +14,7 @@ from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
 from caserver.cli.wording.references import translated
+from caserver.common.former_sentences.health import partner_domain
 from caserver.common.text.quoting import first_few
 
 if TYPE_CHECKING:
@@ -142,7 +143,7 @@ def _progress_line(progress: Progress) -> str:
 
 def awaited(total: int, holders: Sequence[Straggler]) -> str:
     """Count the holders that are behind, and name the partners among them."""
-    names = [holder["Holder"].removeprefix("partner ") for holder in holders if is_partner(holder)]
+    names = [partner_domain(holder) for holder in holders if is_partner(holder)]
     parts = [counted(total - len(names), "holder")] if total > len(names) else []
     return " and ".join([*parts, _partners(names)] if names else parts)
 

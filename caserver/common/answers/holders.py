@@ -86,3 +86,4 @@ class Straggler(TypedDict):
     IsSkippable: bool
     IsSkipped: bool
     IsVanished: bool
+    Partner: str

@@ -25,6 +25,8 @@ class AuditEntry(TypedDict):
     Action: str
     Allowed: bool
     Summary: str
+    Kind: str
+    AuthMethod: str
 
 
 class Autopilot(TypedDict):

@@ -4,5 +4,5 @@ The patterns describe what releases have sent, so a new wording never changes th
 
 * ``errors``: the bodies of error answers.
 * ``notes``: steps and warnings.
-* ``health``: problems, expiries and the check of the chains.
+* ``health``: problems, expiries, partners that are behind, and the check of the chains.
 """

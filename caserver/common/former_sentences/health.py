@@ -9,6 +9,7 @@ from caserver.common.problems import Advice, Details, ExpiryKind
 
 if TYPE_CHECKING:
     from caserver.common.answers.chains import ChainCheck
+    from caserver.common.answers.holders import Straggler
     from caserver.common.answers.servers import Degradation
 
 _SUBJECTS = {"RootDistrusted": r"withdraw (\S+)$", "CleanupOwed": r"\bcleanup (\S+) failed"}
@@ -54,3 +55,8 @@ def expiry_kind(subject: str) -> str:
 def chains_code(answer: ChainCheck) -> str:
     """Return the code of a check of the chains; empty if an older server has only given a severity."""
     return answer.get("Code", "FormerRootsUnreached" if answer["Remedy"] == _FETCH_ROOTS else "")
+
+
+def partner_domain(holder: Straggler) -> str:
+    """Return the trust domain of a partner that is behind, in the answer of any release."""
+    return holder.get("Partner") or holder["Holder"].removeprefix("partner ")

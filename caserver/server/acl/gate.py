@@ -20,7 +20,7 @@ from caserver.server.acl.permissions import (
     authorize,
     could_authorize,
 )
-from caserver.server.acl.refusals import Refusal, Refusals
+from caserver.server.acl.refusals import NEEDS_MAX, Refusal, Refusals
 from caserver.server.config.acl_settings import ACLSettings, token_sha256
 from caserver.server.keys.token_key import TokenKey
 from caserver.server.replication.log import Log
@@ -261,10 +261,11 @@ def recorded(
 ) -> PermissionDenied:
     """Record a refusal; return it with the missing permission in Consul's words."""
     accessor = gate.accessor(caller)
-    gate.record(Refusal(accessor, caller.source, operation, needs=str(permission), reason=refusal.detail))
+    unnamed = str(permission.of("")) if permission else ""
+    gate.record(Refusal(accessor, caller.source, operation, str(permission), refusal.detail, unnamed))
     if permission is None or refusal.code is not ErrorCode.MISSING_PERMISSION:
         return refusal
-    values = {"permission": f"{permission.resource}:{permission.access}"}
+    values = {"permission": unnamed}
     lacks = f"lacks permission '{values['permission']}'"
     if permission.name:
         values["name"] = permission.name
@@ -277,7 +278,11 @@ def recorded(
 
 
 def refused_login(gate: Gate, caller: Caller, *, needs: str, reason: str) -> PermissionDenied:
-    """Record why a login was refused, and return an error without the reason: the caller may be anybody."""
-    gate.record(Refusal(gate.accessor(caller), caller.source, "LogIn", needs=f"login on {needs}", reason=reason))
+    """Record why a login was refused, and return an error without the reason: the caller may be anybody.
+
+    ``needs`` is the name of the auth method, or ``A_HOST``.
+    """
+    accessor = gate.accessor(caller)
+    gate.record(Refusal(accessor, caller.source, "LogIn", f"login on {needs}", reason, "login", needs[:NEEDS_MAX]))
     error = PermissionDenied(f"{DENIED}: the login was refused; the log of the leader has the reason")
     return error.with_code(ErrorCode.LOGIN_REFUSED)

@@ -18,6 +18,7 @@ from caserver.common.net.open_connections import client_address
 INTERVAL = 60.0  # seconds
 KINDS_MAX = 100  # counted separately; further ones are counted together
 NEEDS_MAX = 200  # characters; a caller may send a name of any length
+A_HOST = "a host"  # in the place of the auth method, if a host sends a proof
 
 _log = structlog.get_logger("caserver.acl.refusals")
 
@@ -30,6 +31,8 @@ class Refusal(Struct, frozen=True):
     operation: str
     needs: str  # the permission, such as "service:write on web"
     reason: str
+    permission: str = ""  # the same without a name, such as "service:write"
+    auth_method: str | None = None  # of a login
 
 
 class Refusals:
@@ -75,8 +78,7 @@ class Refusals:
 def _kind(refusal: Refusal) -> tuple[str, ...]:
     server, _, remote = refusal.address.rpartition(" ")
     host = remote.rpartition(":")[0] or remote  # a user of a Unix socket has no port
-    permission = refusal.needs.partition(" on ")[0]
-    return refusal.accessor, server, client_address(host), permission, refusal.reason
+    return refusal.accessor, server, client_address(host), refusal.permission, refusal.reason
 
 
 def log_refusal(refusal: Refusal, count: int) -> None:

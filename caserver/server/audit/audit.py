@@ -12,8 +12,6 @@ from contextvars import ContextVar
 from functools import lru_cache
 from typing import Any, TypeVar
 
-from msgspec.structs import asdict
-
 from caserver.common.environment import Clock
 from caserver.common.text.times import format_time
 from caserver.errors import CommitFailed, Unavailable
@@ -147,7 +145,8 @@ class Audit:
         """Write that a refusal happened ``count`` times."""
         self._recent.add_refusal(refusal, count)
         if self._trail is not None:
-            self._trail.write("refused", **{**asdict(refusal), **_where(refusal.address)}, count=count)
+            fields = {name: getattr(refusal, name) for name in ("accessor", "address", "operation", "needs", "reason")}
+            self._trail.write("refused", **fields | _where(refusal.address), count=count)
 
     async def watch(self, log: Log, clock: Clock, transfer: Callable[[str], Awaitable[bool]]) -> None:
         """Transfer leadership to the next server while required lines cannot be written here; until cancelled.

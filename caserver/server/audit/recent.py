@@ -11,14 +11,16 @@ from collections.abc import Callable, Mapping
 from functools import cache, partial
 from itertools import islice
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.server.acl.permissions import Caller, Permission
-from caserver.server.acl.refusals import Refusal
+from caserver.server.acl.refusals import A_HOST, Refusal
 from caserver.server.audit.summaries import Summary
 from caserver.server.operations.cluster import AuditRead, ReadAudit, RecentEvent
 from caserver.server.operations.table import Handlers
+from caserver.server.state.stored.level_numbers import CODES_LEVEL
 
 SUMMARIES_LEVEL = 4
 KEPT = 100  # changes, and as many refusals: a flood of these must not displace the changes
@@ -68,16 +70,24 @@ class RecentEvents:
         if fields.get("outcome") == "unknown":
             details.append("outcome unknown")
         action = _words(operation) + (f": {', '.join(details)}" if details else "")
-        self._changes.appendleft((self._event(who.get("accessor", ""), who.get("address", ""), action), summary))
+        event = self._event(who.get("accessor", ""), who.get("address", ""), action)
+        if operation == "BeginRevocation":
+            event = replace(event, kind="Revocation")
+        self._changes.appendleft((event, summary))
 
     def add_refusal(self, refusal: Refusal, count: int) -> None:
         """Add a refusal that happened ``count`` times."""
         address = refusal.address.partition(" ")[2]
         action = _words(refusal.operation) + (f", {count} times" if count > 1 else "")
-        self._refusals.appendleft(self._event(refusal.accessor, address, action, needs=refusal.needs))
+        event = self._event(refusal.accessor, address, action, needs=refusal.needs)
+        if refusal.auth_method == A_HOST:
+            event = replace(event, kind="HostLogin")
+        elif refusal.auth_method is not None:
+            event = replace(event, kind="JWTLogin", auth_method=refusal.auth_method)
+        self._refusals.appendleft(event)
 
     def _event(self, accessor: str, address: str, action: str, *, needs: str = "") -> RecentEvent:
-        return RecentEvent(epoch_seconds(self._clock), accessor, address, action, needs)
+        return RecentEvent(epoch_seconds(self._clock), accessor, address, action, needs, kind="Other")
 
     async def _read(self, caller: Caller, request: ReadAudit) -> AuditRead:
         is_readable, may = self._level() >= SUMMARIES_LEVEL, cache(partial(self._may, caller))
@@ -86,6 +96,8 @@ class RecentEvents:
             for event, summary in self._changes
         )
         events = sorted((*changes, *self._refusals), key=lambda each: -each.at)
+        if self._level() < CODES_LEVEL:
+            events = [replace(event, kind=UNSET, auth_method=UNSET) for event in events]
         return AuditRead(self._server, tuple(islice(events, request.limit)))
 
 

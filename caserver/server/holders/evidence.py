@@ -162,12 +162,13 @@ def _of_partner(
     state: CAState, partner: Partner, goal: Goal, timing: Timing, delivered: Collection[str]
 ) -> FullFinding | None:
     name = _title(partner)
+    domain = partner.trust_domain
     if partner.endpoint.profile == "file":
-        return None if partner.trust_domain in delivered else FullFinding(ALL_SERVICES, name, Reason.PARTNER_FILE)
+        return None if domain in delivered else FullFinding(ALL_SERVICES, name, Reason.PARTNER_FILE, partner=domain)
     if not (lacks_root(state, partner) or (goal.step is RevocationStep.WITHDRAW and trusts_withdrawn(state, partner))):
         return None
     left = ceil(POLLED_WITHIN - timing.waited) if may_poll(partner) else 0
-    return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0)
+    return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0, partner=domain)
 
 
 class _Scale:

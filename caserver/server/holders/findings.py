@@ -35,6 +35,7 @@ class FullFinding(Finding, frozen=True, array_like=True):
     is_skipped: bool = False
     is_vanished: bool = False  # an ephemeral machine that is away
     is_cut_off: bool = False  # withdrawals have taken all its roots
+    partner: str = ""  # its trust domain, if it is one
 
     @property
     def released(self) -> Finding:

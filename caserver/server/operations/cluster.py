@@ -176,6 +176,8 @@ class RecentEvent(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     action: str
     needs: str  # the permission that the caller lacks; empty for a change
     summary: str | msgspec.UnsetType = msgspec.UNSET  # of a change; from level 4 on
+    kind: str | msgspec.UnsetType = msgspec.UNSET  # from level 5 on, as in ``AuditEntry``
+    auth_method: str | msgspec.UnsetType = msgspec.UNSET  # likewise
 
 
 class AuditRead(Answer, frozen=True):

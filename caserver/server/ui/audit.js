@@ -1,6 +1,7 @@
 // Section "Audit": who has changed what. Refusals and automatic steps are folded, so that they hide no change by a person.
 
 import { answer, column, fill, fold, h, table } from './dom.js';
+import { withKind } from './former.js';
 import { seen } from './live.js';
 import { date, plural, stamp } from './words.js';
 
@@ -47,7 +48,7 @@ export function drawAudit() {
 
 /** Who has revoked what, as a sentence; empty if the leader does not remember it. */
 export function latestRevocation() {
-  const entry = seen.audit?.data?.Entries.find(({ Action, Summary }) => Summary && Action.startsWith('Begin revocation'));
+  const entry = seen.audit?.data?.Entries.map(withKind).find(({ Kind, Summary }) => Summary && Kind === 'Revocation');
   return entry ? `${caller(entry)} ${entry.Summary} (${date(Date.parse(entry.At))}).` : '';
 }
 
@@ -55,7 +56,7 @@ const list = (label, entries) => table(label, ['Who did what', column('From', 'f
 
 function row(entry) {
   return h('tr', null,
-    h('th', { scope: 'row' }, h('b', null, caller(entry)), deed(entry)),
+    h('th', { scope: 'row' }, h('b', null, caller(entry)), deed(withKind(entry))),
     h('td', { class: 'far soft' }, entry.Source.replace(/:\d+$/, '')),
     h('td', { class: 'n' }, stamp(Date.parse(entry.At))));
 }
@@ -67,9 +68,8 @@ function caller({ Token, Source, Allowed }) {
   return UUID.test(Token) ? `Token ${Token.slice(0, 8)}` : Token;
 }
 
-function deed({ Allowed, Action, Summary, Permission }) {
+function deed({ Allowed, Action, Summary, Permission, Kind, AuthMethod }) {
   if (Allowed) return Summary ? ` ${Summary}` : `: ${inWords(Action)}`;
-  const [, method] = Permission.match(/^login on (.*)/s) ?? [];
-  const why = method === undefined ? `needs ${Permission}` : method === 'a host' ? 'unknown host or invalid proof' : `invalid JWT for ${method}`;
+  const why = { HostLogin: 'unknown host or invalid proof', JWTLogin: `invalid JWT for ${AuthMethod}` }[Kind] ?? `needs ${Permission}`;
   return [' was refused: ', why, h('small', null, inWords(Action))];
 }

@@ -52,6 +52,7 @@ class Straggler(Document, frozen=True):
     is_skippable: Annotated[bool, Meta(description="Whether skip-away gets past it.")] = False
     is_skipped: bool = False
     is_vanished: Annotated[bool, Meta(description="Whether it is an ephemeral machine that is away.")] = False
+    partner: Annotated[str, Meta(description="The trust domain of a partner; it may be empty below level 5.")] = ""
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
@@ -76,6 +77,7 @@ class Straggler(Document, frozen=True):
             is_skippable=found.is_skippable,
             is_skipped=found.is_skipped,
             is_vanished=found.is_vanished,
+            partner=found.partner,
         )
 
     @classmethod

@@ -397,6 +397,8 @@ class AuditEntry(Document, frozen=True):
     action: str
     allowed: bool
     summary: Annotated[str, Meta(description="What the caller did. Empty if it names something that you may not list.")]
+    kind: Annotated[str, Meta(description="Revocation, HostLogin, JWTLogin or Other; empty below level 5.")] = ""
+    auth_method: Annotated[str, Meta(description="Of a refused JWTLogin.")] = ""
 
     @classmethod
     def of(cls, event: RecentEvent, acl: ACLState) -> AuditEntry:
@@ -410,6 +412,8 @@ class AuditEntry(Document, frozen=True):
             action=event.action,
             allowed=not event.needs,
             summary=event.summary or "",
+            kind=event.kind or "",
+            auth_method=event.auth_method or "",
         )
 
 

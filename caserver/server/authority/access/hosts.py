@@ -19,6 +19,7 @@ from caserver.pki.jws import NotVerified
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
+from caserver.server.acl.refusals import A_HOST
 from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.jwt_check import JWTCheck
 from caserver.server.authority.access.limits import SERVICES_MAX, SIZE_NEAR, require_room_for_bar, surplus
@@ -134,7 +135,7 @@ class Hosts:
             new = self._new_host(state, caller, request, credential, machine["former"])
             former = new or self._former(state, caller, request, credential, proved_at)
         except NotVerified as exc:
-            refusal = refused_login(self._gate, caller, needs="a host", reason=f"the proof was refused: {exc}")
+            refusal = refused_login(self._gate, caller, needs=A_HOST, reason=f"the proof was refused: {exc}")
             if isinstance(exc, Untimely):
                 explained = PermissionDenied(f"{refusal.detail}: {exc}")
                 raise explained.with_code(ErrorCode.UNTIMELY_PROOF, next_proof=str(exc.wanted)) from None
@@ -186,7 +187,7 @@ class Hosts:
         if waiting is not None and waiting.expires_at is not None and waiting.expires_at > now:
             if not (conflict := key_conflict(state, credential, waiting)):
                 return waiting
-            refused_login(self._gate, caller, needs="a host", reason=f"{conflict}; {_NEW_KEY}")
+            refused_login(self._gate, caller, needs=A_HOST, reason=f"{conflict}; {_NEW_KEY}")
             # Only once: agents of former releases send their join token with each login, and must keep their services.
             if known is None or waiting.credential not in self._told:
                 self._told = {each for each in self._told if each in hosts} | {waiting.credential}

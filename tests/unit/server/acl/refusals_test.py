@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from caserver.server.acl.refusals import INTERVAL, KINDS_MAX, Refusal, Refusals, log_refusal
 from tests.testkit.doubles.fakes import ManualClock, settle
 
-ONE = Refusal("a1", "n1 10.0.0.1:5000", "SignLeaves", "service:write on web", "Permission denied")
+ONE = Refusal("a1", "n1 10.0.0.1:5000", "SignLeaves", "service:write on web", "Permission denied", "service:write")
 
 
 class Rig:
@@ -77,7 +77,7 @@ async def test_callers_permissions_and_reasons_are_counted_separately() -> None:
             replace(ONE, address="n1 10.0.0.2:5000"),
             replace(ONE, address="n2 ::1:5000"),
             replace(ONE, address="n1 user 1000"),
-            replace(ONE, needs="acl:write"),
+            replace(ONE, needs="acl:write", permission="acl:write"),
             replace(ONE, reason="ACL not found"),
         ]
         for refusal in (ONE, *others):
@@ -127,7 +127,11 @@ def test_a_log_line_for_several_refusals_has_their_count() -> None:
 def test_other_clients_users_and_permissions_are_reported_apart() -> None:
     rig = Rig()
     addresses = "n1 10.0.0.2:5000", "n1 2001:db8:1::1:5000", "n1 2001:db8:2::1:5000", "n1 uid=1", "n1 uid=2"
-    others = [ONE, replace(ONE, needs="node:read on web"), *(replace(ONE, address=each) for each in addresses)]
+    others = [
+        ONE,
+        replace(ONE, needs="node:read on web", permission="node:read"),
+        *(replace(ONE, address=each) for each in addresses),
+    ]
 
     for refusal in (*others, replace(ONE, needs="service:write on a on b")):
         rig.refusals.record(refusal)
