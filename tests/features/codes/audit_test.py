@@ -2,6 +2,7 @@
 
 import pytest
 
+from caserver.server.acl.refusals import NEEDS_MAX
 from tests.features.health.site import FORMER, site_of
 from tests.testkit.api import machines
 from tests.testkit.api.acl_world import get, put, secret_of
@@ -25,6 +26,13 @@ async def test_entries_have_their_kind_when_all_servers_can_read_it(options, kin
         await machines.post(site.world, "/v1/acl/login", {"AuthMethod": "cloud", "BearerToken": "a.b.c"})
 
         assert {(entry["Kind"], entry["AuthMethod"]) for entry in await entries(site.world)} == kinds
+
+
+async def test_a_long_name_of_an_auth_method_is_cut():
+    async with site_of("n1") as site:
+        await machines.post(site.world, "/v1/acl/login", {"AuthMethod": "x" * 2 * NEEDS_MAX, "BearerToken": "a.b.c"})
+
+        assert {entry["AuthMethod"] for entry in await entries(site.world)} == {"", "x" * NEEDS_MAX}
 
 
 async def test_refusals_are_counted_by_their_permission_whatever_its_name():

@@ -366,6 +366,7 @@ async def test_revoke_waits_for_a_partner_that_lacks_the_new_root(net):
     report = await us.revoke({"service": "web"})
     assert report["RootIDs"]
     assert [(each["Service"], each["Holder"]) for each in report["Behind"]] == [("(all)", f"partner {eu.domain}")]
+    assert report["Behind"][0]["Partner"] == eu.domain
     plan = await us.do(f"withdraw?plan&root={report['RootIDs'][0]}")
     assert f"{eu.domain} have not confirmed the active root" in plan["Warnings"][0]
 

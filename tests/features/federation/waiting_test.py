@@ -66,6 +66,7 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
         each for each in us.told if each.startswith("Waiting for partner eu.example: it has our bundle as a file; give")
     ]
     assert read(await us.ask({}))["UnablePartners"] == []
+    assert [each["Partner"] for each in read(await us.ask({}))["Behind"]] == ["eu.example"]
     await us.revoke({"delivered": "eu.example"})
     assert "1 unable to report (partner eu.example).\n" in await run(
         "revoke -continue -settle=0s -delivered=eu.example"

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from caserver.common.former_sentences.health import chains_code, details_in, expiry_kind
+from caserver.common.former_sentences.health import chains_code, details_in, expiry_kind, partner_domain
 from caserver.common.problems import Details
 from caserver.health.algorithms import check_bundle_form
 from caserver.health.cluster import check_cleanups, check_problem, subjects_of
@@ -87,3 +87,8 @@ def test_a_warning_becomes_a_finding_without_being_cut():
 
     assert f"{url} names no server" in lost.result
     assert (bundle.result, bundle.remedy) == ("a; b", "c")
+
+
+def test_the_domain_of_a_partner_is_read_from_its_title_only_if_the_server_sends_none():
+    assert partner_domain({"Holder": "nonsense", "Partner": "eu"}) == "eu"
+    assert partner_domain({"Holder": "partner eu", "Partner": ""}) == partner_domain({"Holder": "partner eu"}) == "eu"

@@ -68,7 +68,7 @@ class Three(dict):
                 entropy=entropy,
                 config=agent_settings(node_name=log.node),
                 workers=WithoutHandshakes(),
-                providers={"consul": builtin, "pkcs11": module.factory(self.clock, entropy)},
+                providers={"consul": builtin, "pkcs11": module.factory(self.clock, entropy, log.node)},
                 initial=parse_initial(provider, {"cluster_id": CLUSTER_ID}),
                 hop=SimpleNamespace(send=self.send),
             )
@@ -260,6 +260,18 @@ async def test_a_new_key_may_reach_the_other_devices_late(three, request_, lag, 
     plan = await three.ask(request_)
 
     assert (len(three.state.roots), sum("cannot sign" in each for each in plan.warnings)) == (2, warnings)
+
+
+async def test_a_failed_leaf_names_the_server_once(three):
+    await three.start("pkcs11")
+    three.unplug("n2", "n3")
+    await three.clock.advance(5)
+    three.unplug(*three)
+
+    with pytest.raises(ProviderUnavailable, match=r"^n1: unplugged$"):
+        await three.signs()
+
+    assert three["n1"].codes["KeyUnreachable"] == "n1 cannot sign: unplugged"
 
 
 async def test_without_any_device_the_leader_stays_and_records_no_leaf(three):

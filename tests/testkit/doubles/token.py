@@ -58,8 +58,9 @@ class MemoryModule:
             self._after(job)
         return results
 
-    def factory(self, clock, entropy=None):
-        return Pkcs11Factory(self, clock=clock, entropy=entropy or SeededEntropy(7), workers=InlineWorkers())
+    def factory(self, clock, entropy=None, server=""):
+        entropy = entropy or SeededEntropy(7)
+        return Pkcs11Factory(self, clock=clock, entropy=entropy, workers=InlineWorkers(), server=server)
 
 
 def _found(key):

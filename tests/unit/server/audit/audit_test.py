@@ -152,6 +152,7 @@ async def test_refusals_are_written_with_their_count(tmp_path: Path) -> None:
 
     refused = {"accessor": "a-2", "address": "10.0.0.9:1", "through": "ca3", "needs": needs, "count": 812}
     assert {**line, **refused, "event": "refused", "reason": "Permission denied"} == line
+    assert (line["operation"], line.keys() & {"permission", "auth_method"}) == ("SignLeaves", set())
 
 
 async def test_a_change_shows_caller_and_old_and_new_values_but_no_secret(tmp_path: Path) -> None:
