@@ -181,4 +181,8 @@ def _rotation_text(rotation: RotationStatus, now: datetime | None) -> str:
     return "\n".join(lines) + "\n"
 
 
-COMMANDS = (replace(STATUS, run=_status),)
+_DESCRIPTION = (
+    "Show the roots, the leaves that depend on them, and the progress of a rotation.\n\n"
+    "The exit code is 0 even if the CA has a problem. For a verdict, use `caserver status`."
+)
+COMMANDS = (replace(STATUS, description=_DESCRIPTION, run=_status),)

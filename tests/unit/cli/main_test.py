@@ -19,6 +19,14 @@ def test_version_by_flag(word: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.startswith("caserver v")
 
 
+def test_the_help_of_the_released_status_promises_no_verdict(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["connect", "ca", "status", "-h"], {}) == 0
+
+    text = " ".join(capsys.readouterr().out.split())
+    assert "The exit code is 0 even if the CA has a problem" in text
+    assert "For a verdict, use `caserver status`" in text
+
+
 @pytest.mark.parametrize("verb", VERBS)
 def test_every_command_has_help_with_an_example(verb: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*verb.split(), "-h"], {}) == 0
