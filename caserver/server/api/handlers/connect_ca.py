@@ -421,7 +421,7 @@ def _cas(call: Call) -> int | None:
 
 
 async def put_sign(node: NodeView, call: Call) -> Reply:
-    """Sign a CSR and return the leaf. The body can also be a list of up to 100 CSRs.
+    """Sign a CSR and return the leaf. The member ``CSRs`` takes a list of up to 100.
 
     A list gets a list with the status 200. Each item is a leaf, or has ``Error`` and ``Status``.
 
