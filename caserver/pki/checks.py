@@ -34,7 +34,7 @@ class Check(NamedTuple):
     is_warning: bool = False  # the problem concerns only some programs, and fails no check
     code: str = ""  # of a finding of the servers
     is_pending: bool = False
-    subject: str = ""  # if a finding concerns one server, holder or certificate
+    subject: str = ""  # if a finding concerns one server, holder, certificate or folder
     command: str = ""  # the command in the result, if it is the whole repair
 
     @property

@@ -75,11 +75,11 @@ def _verdict(checks: list[Check], unread: Mapping[str, Gap]) -> str:
 
 def _lines(check: Check, now: datetime) -> str:
     """Return one line for a check, and a second one with the remedy if something is wrong."""
-    text = f"{padded(label(check), 6)}{check.name:13}{one_line(translated(check.result))}"
+    text = f"{padded(label(check), 6)}{check.name:13}{one_line(translated(check.result, check.subject))}"
     if check.fails_at is not None:
         is_broken = (check.fails_at - now).total_seconds() <= _ASKING
         text += " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"
-    return text + (f"\n{'':19}-> {one_line(translated(check.remedy))}\n" if check.remedy else "\n")
+    return text + (f"\n{'':19}-> {one_line(translated(check.remedy, check.subject))}\n" if check.remedy else "\n")
 
 
 def one_line(text: str) -> str:

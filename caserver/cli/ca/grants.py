@@ -80,8 +80,14 @@ def _plan(parsed: Parsed) -> dict[str, str]:
 
 def _report(parsed: Parsed, result: GrantResult, heading: str = "") -> None:
     ending = ["This is a dry run: nothing was changed."] if parsed.switch(DRY_RUN.name) else []
-    show(parsed, result, lambda found: heading + "\n".join([*map(translated, found["Effects"]), *ending]))
-    warn(result["Warnings"])
+    service = _service(parsed)
+
+    def as_text(found: GrantResult) -> str:
+        effects = [translated(effect, service) for effect in found["Effects"]]
+        return heading + "\n".join([*effects, *ending])
+
+    show(parsed, result, as_text)
+    warn(result["Warnings"], service)
 
 
 def _table(grants: Sequence[ServiceGrant]) -> str:

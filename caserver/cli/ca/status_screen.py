@@ -71,7 +71,7 @@ class Screen:
     def _problems(self, width: int, room: int) -> list[str]:
         findings = self._judgement.findings
         faults = sum(not check.is_warning for check in findings)
-        items = [(label(check), f"{check.name}: {translated(check.result)}") for check in findings]
+        items = [(label(check), f"{check.name}: {translated(check.result, check.subject)}") for check in findings]
         items[faults:faults] = [
             (paint("?", Colour.WARNING), f"{subject}: {translated(gap.reason)}")
             for subject, gap in self._judgement.unread.items()

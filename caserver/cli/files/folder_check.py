@@ -24,7 +24,7 @@ def check_folder(api: API, environ: Mapping[str, str]) -> list[Check]:
         return []
     from caserver.cli.files.folder_secrets import check_secrets  # noqa: PLC0415 - `doctor` is a daily command
 
-    return check_secrets(api, directory)
+    return [check._replace(subject=str(directory)) for check in check_secrets(api, directory)]
 
 
 def _admin_folder(environ: Mapping[str, str]) -> Path | None:

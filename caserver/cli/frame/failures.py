@@ -6,7 +6,7 @@ import sys
 
 from caserver.cli.wording.causes import after, capitalized, lacks_only_a_leader
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import command_name, resolved, translated
+from caserver.cli.wording.references import command_name, resolved, translated, translated_remedy
 from caserver.client.client import ClientError
 
 
@@ -83,7 +83,7 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
     wording = printer().failed_request(cause, action)
     lines = [wording.start + translated(wording.sentence)]
     if wording.remedy:
-        lines.append(translated(capitalized(wording.remedy)))
+        lines.append(translated_remedy(capitalized(wording.remedy)))
     elif lacks_only_a_leader(cause):
         lines.append(f"Find out why: {command_name('doctor')}")
     return "\n".join(lines)

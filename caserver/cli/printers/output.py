@@ -56,10 +56,10 @@ def warning(text: str) -> str:
     return f"{label} {text}"
 
 
-def warn(warnings: list[str]) -> None:
-    """Print the warnings of a server."""
+def warn(warnings: list[str], *values: str) -> None:
+    """Print the warnings of a server about these ``values`` of a user."""
     for sentence in escaped(warnings):
-        complain(warning(translated(sentence)))
+        complain(warning(translated(sentence, *values)))
 
 
 def format_flag(*formats: str) -> Flag:

@@ -47,23 +47,28 @@ def variable_name(ending: str) -> str:
     return f"<{_KEY}#{_VARIABLES.index(ending)}>"
 
 
-def translated(sentence: str) -> str:
-    """Return a sentence from outside ``cli``, with references for its commands and variables. Quoted values stay."""
+def translated(sentence: str, *values: str) -> str:
+    """Return a sentence from outside ``cli``, with references for its commands. ``values`` and quoted texts stay."""
     names = names_in_messages()
     present = [words for words in names if words in sentence]  # the pattern for all takes long to compile
-    if not present and "CONSUL_" not in sentence:
+    if not present:
         return sentence
 
     def reference(found: re.Match[str]) -> str:
-        whole, last, variable = found.groups()
+        whole, last = found.groups()
         if whole:
             return command_name(names[whole])
-        if last:
-            return command_name(names[last], last_words=len(last.split()))
-        return variable_name(variable) if variable else found[0]
+        return command_name(names[last], last_words=len(last.split())) if last else found[0]
 
-    # Not as a part of a path: files with secrets are often named after their variable.
-    return re.sub(rf"{QUOTED}|(?<![\w/.-])(?:{spellings(present)}|{_VARIABLE})(?![\w/-]|\.\w)", reference, sentence)
+    # Any other value is safe, and a short one could match the beginning of a command.
+    look_alikes = [re.escape(value) for value in values if re.search(spellings(present), value)]
+    command = rf"(?<![\w/.-])(?:{spellings(present)})(?![\w/-]|\.\w)"  # not as a part of a path
+    return re.sub("|".join([QUOTED, *look_alikes, command]), reference, sentence)
+
+
+def translated_remedy(remedy: str) -> str:
+    """Return the remedy of a ``ClientError``, with references for its variables, too. No other sentence advises one."""
+    return translated(re.sub(rf"\b{_VARIABLE}\b", lambda found: variable_name(found[1]), remedy))
 
 
 def resolved(text: str, stream: TextIO | None = None) -> str:

@@ -111,19 +111,21 @@ def read_settings(
     flags: Mapping[str, object] | None = None,
     workloads: Mapping[str, object] | None = None,
     token_file: str = "",
+    token_variable: str = "CONSUL_HTTP_TOKEN_FILE",  # noqa: S107 - a name
     must_run: bool = False,
 ) -> Settings:
     """Read files or directories of files; InvalidConfig with one fault a line.
 
     ``flags`` and ``workloads`` override them. ``client`` and ``token_file`` apply where nothing else is given.
+    A fault of ``token_file`` names ``token_variable``.
     With ``must_run``, a doubtful command is only a warning: a refusal after an upgrade would let certificates expire.
     """
     merged = sources.gather(paths, flags=flags or {}, environ={}, keys=file_keys(AGENT_SETTINGS))
     merged.merge((), {"workload": workloads} if workloads else {}, lambda _: "flag")
     top = Fields(merged.values, exact=True)
-    variables = Fields({"CONSUL_HTTP_TOKEN_FILE": token_file})
+    variables = Fields({token_variable: token_file})
     access = read_access(
-        top, client, path_setting(variables, "CONSUL_HTTP_TOKEN_FILE") if not any(map(top.has, CREDENTIALS)) else None
+        top, client, path_setting(variables, token_variable) if not any(map(top.has, CREDENTIALS)) else None
     )
     own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
     warnings, doubts = list[Fault](), list[Fault]()

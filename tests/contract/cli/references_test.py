@@ -20,6 +20,8 @@ from tests.testkit.doubles.scripted import scripted_server
 ADVICE = f"set {variable_name('CACERT')}, then run {command_name('doctor')}"
 SHORT = "set CASERVER_CACERT, then run caserver doctor"
 LONG = "set CONSUL_CACERT, then run caserver connect ca doctor"
+SENT = "run caserver connect ca doctor"  # in a sentence of a server
+SHOWN = "run caserver doctor"
 VALUES = [
     "caserver agent.join",
     "acl token list",
@@ -79,10 +81,18 @@ def test_an_error_repeats_a_value_unchanged(line, value, server, capsys):
 @pytest.mark.parametrize("quote", "\"'")
 def test_the_sentence_of_a_server_is_translated_around_its_values(value, quote, server, capsys):
     sentence = f"the host's name {quote}{value}{quote} is taken; "
-    server.answers(sentence + LONG, 400)
+    server.answers(sentence + SENT, 400)
 
     assert main(["roots", f"-http-addr={server.address}"], {}) == 1
-    assert capsys.readouterr().err == f"Cannot read CA roots: {sentence}{SHORT}\n"
+    assert capsys.readouterr().err == f"Cannot read CA roots: {sentence}{SHOWN}\n"
+
+
+@pytest.mark.parametrize("spelling", ["roots", "connect ca roots"])
+def test_a_name_in_the_sentence_of_a_server_is_no_variable(spelling, server, capsys):
+    server.answers("to allow it again, run: caserver connect ca allow CONSUL_HTTP_ADDR", 400)
+
+    assert main(spelling.split(), {"CASERVER_HTTP_ADDR": server.address}) == 1
+    assert " allow CONSUL_HTTP_ADDR" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("ending", ["ACL not found", "No cluster leader"])
@@ -95,7 +105,12 @@ def test_a_refusal_that_ends_like_another_one_keeps_its_words(ending, server, ca
 
 @pytest.mark.parametrize("path", ["caserver agent.hcl", "/etc/acl token list", "caserver agent/a.hcl"])
 def test_a_path_in_a_sentence_is_no_command(path):
-    assert resolved(translated(f"cannot read {path}; {LONG}.")) == f"cannot read {path}; {SHORT}."
+    assert resolved(translated(f"cannot read {path}; {SENT}.")) == f"cannot read {path}; {SHOWN}."
+
+
+@pytest.mark.parametrize("value", ["caserver agent", "before connect ca rotate (2)", "ca", "run", ""])
+def test_a_known_value_stays_and_hides_no_command(value):
+    assert resolved(translated(f"{value} is down; {SENT}.", value)) == f"{value} is down; {SHOWN}."
 
 
 @pytest.mark.slow

@@ -18,7 +18,7 @@ from structlog.testing import capture_logs
 from caserver.cli import main
 from caserver.cli.frame.failures import Action, Phrase, worded
 from caserver.cli.wording.printer import Printer, printing_with
-from caserver.cli.wording.references import resolved, translated
+from caserver.cli.wording.references import resolved, translated_remedy
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.commands import with_short_names
 from caserver.server.keys.https_ca import HttpsCA
@@ -341,9 +341,9 @@ async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: 
 
 @pytest.mark.parametrize("name", ["secrets/CONSUL_CACERT", "CONSUL_CACERT.pem", "CONSUL_CACERT/ca", "my-CONSUL_CACERT"])
 def test_a_file_that_is_named_like_a_variable_keeps_its_name(name: str) -> None:
-    text = resolved(translated(f"cannot read {name}; set CONSUL_CACERT."))
+    text = resolved(worded(ClientError(f"cannot read {name}", "set CONSUL_CACERT.")))
 
-    assert text == f"cannot read {name}; set CASERVER_CACERT."
+    assert text == f"cannot read {name}\nSet CASERVER_CACERT."
 
 
 def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
@@ -357,7 +357,7 @@ def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
 @pytest.mark.parametrize(("also_set", "named"), [({}, "CONSUL"), ({"CASERVER_HTTP_TOKEN": "b"}, "CASERVER")])
 def test_a_message_names_the_variable_whose_value_is_used(also_set: dict[str, str], named: str) -> None:
     with printing_with(Printer({"CONSUL_HTTP_TOKEN": "a", **also_set})):
-        assert resolved(translated("unset CONSUL_HTTP_TOKEN")) == f"unset {named}_HTTP_TOKEN"
+        assert resolved(translated_remedy("unset CONSUL_HTTP_TOKEN")) == f"unset {named}_HTTP_TOKEN"
 
 
 async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) -> None:

@@ -1,11 +1,13 @@
 """The commands that grant names and lifetimes, with a real leader."""
 
+import asyncio
 import re
 from ipaddress import ip_address
 
 import pytest
 from cryptography import x509
 
+from caserver.cli import main
 from tests.testkit.api.granting import MESH, host, nameless, update
 from tests.testkit.cli import at_leader
 from tests.testkit.keys import key_pem
@@ -69,6 +71,16 @@ async def test_renew_says_who_does_not_follow_and_what_stays_valid(world, run):
         r"(?s)within 55 s.*former keys work until.*upgrade them on old-agent", await run("connect ca renew db")
     )
     assert (await run("connect ca renew bd")).endswith("bd has no live leaf; if you expected one, check the name\n")
+
+
+async def test_a_service_that_is_named_like_a_command_keeps_its_name(world, capsys):
+    environ = at_leader.shell(at_leader.address(world))
+
+    assert await asyncio.to_thread(main, ["services", "set", "caserver agent", "-dns=a.org"], environ) == 0
+
+    out, err = capsys.readouterr()
+    assert "Warning: caserver agent has no live leaf" in err
+    assert "caserver server" not in out + err
 
 
 async def test_hosts_show_their_names(run):

@@ -6,16 +6,19 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from caserver.cli import main
+from caserver.cli.ca.doctor_printer import DoctorPrinter, Examination
 from caserver.cli.calls.api import API
 from caserver.cli.files.folder_check import check_folder
 from caserver.cli.files.secret_files import SecretFile, key_ids, to_plain, with_former
 from caserver.cli.frame.flags import Parsed
 from caserver.common.text.fields import Secret
+from caserver.health.judgement import Judgement
 from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.snapshot_checks import verify
@@ -89,6 +92,15 @@ def test_a_good_folder_passes_with_one_command_for_each_different_line(shell):
     (check,) = shell.checks()
 
     assert (check.remedy, shell.service.calls[before:], len(shell.server.asked)) == ("", ["open"] * 3, 1)
+
+
+def test_doctor_prints_a_folder_that_is_named_like_a_command_unchanged(shell, capsys):
+    copy = shutil.copytree(shell.folder, shell.folder.with_name("before connect ca rotate"))
+    shell.environ["CONSUL_HTTP_TOKEN_FILE"] = f"{copy}/management.token"
+
+    DoctorPrinter().result(Parsed(), Examination(Judgement(shell.checks(), {}), datetime.now(UTC)))
+
+    assert f"the secret in {copy} opens" in capsys.readouterr().out
 
 
 def test_a_secret_that_the_servers_have_only_learned_is_not_needed(shell):

@@ -94,7 +94,7 @@ def test_no_message_spells_a_long_command_or_a_variable_of_consul():
         for file, node in PLAIN
         if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings
     ]
-    spelled = [(file, text) for file, text in texts if references.translated(text) != text]
+    spelled = [(file, text) for file, text in texts if references.translated_remedy(text) != text]
 
     assert [(file, text) for file, text in spelled if file not in SPELLED_BY_HAND] == []
 

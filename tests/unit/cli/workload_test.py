@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from caserver.cli import main
 from caserver.cli.frame.flags import UsageError
 from caserver.cli.programs import workload
 from caserver.commands import FILES_FIRST
@@ -45,6 +46,14 @@ def test_a_token_that_loses_against_the_file_of_an_admin_shell_causes_a_warning(
         "CASERVER_HTTP_TOKEN is ignored, because CONSUL_HTTP_TOKEN_FILE is set; unset one of them",
     )
     assert warnings() == warnings("-token-file=/web.token", CASERVER_HTTP_TOKEN="weak") == ()
+
+
+@pytest.mark.parametrize("variable", ["CASERVER_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE"])
+def test_a_fault_of_the_token_file_names_the_variable_that_is_set(variable, tmp_path, capsys) -> None:
+    environ = {variable: "66666666-7777-4888-9999-000000000000", "CONSUL_HTTP_ADDR": f"unix://{tmp_path}/api"}
+
+    assert main(["workload", "-service=web", f"-out={tmp_path}/web", "-once"], environ) == 1
+    assert f"{variable}: " in capsys.readouterr().err
 
 
 def test_the_environment_names_server_and_token() -> None:
