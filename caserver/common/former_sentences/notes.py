@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 _IDENTITY = r"(?P<kind>host|token|service) (?:(?<=host )(?P<name>\S+) \()?(?P<id>\S+?)(?(name)\))"
 _REISSUE = r"(?: Holders get new leaves within (?P<seconds>\d+) s\.)?"
-_PARTNERS = r"the partners (?P<partners>.+?)"
+_PARTNERS = r"the partners (?P<partners>.+?)(?: and \d+ more)?"
 _SENTENCES = (
     (NoteCode.STOLEN, _IDENTITY),
     (NoteCode.STOLEN, r"(?P<kind>all) roots(?P<id>)(?P<name>)"),

@@ -72,6 +72,12 @@ def test_a_sentence_of_a_former_release_gets_its_code(sentence, code):
     assert note_of(sentence, None).code == code
 
 
+def test_the_number_of_further_partners_is_no_part_of_a_name():
+    note = note_of("the servers of the partners a.example, b.example and 2 more confirm the withdrawal", None)
+
+    assert note.values == {"partners": ["a.example", "b.example"]}
+
+
 def test_only_a_host_has_a_name_before_its_id():
     assert note_of("host web (1a)", None).values == {"kind": "host", "name": "web", "id": "1a"}
     assert not note_of("service web (old)", None).value("name")
