@@ -102,7 +102,7 @@ def test_every_further_code_has_a_rule_and_every_rule_a_code() -> None:
     paths = [path for wing in ("health", "server") for path in (PACKAGE / wing).rglob("*.py")]
     source = "".join(path.read_text() for path in paths if path.name != "codes.py")
 
-    assert [code for code in CODES if f'"{code}"' not in source] == []
+    assert [code for code in CODES if not re.search(f"[\"']{code}[\"']", source)] == []
     assert set(re.findall(r'\b(?:finding|Symptom)\(\s*"(\w+)"', source)) <= CODES.keys()
 
 
