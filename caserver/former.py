@@ -1,5 +1,6 @@
-"""The former paths of modules, and the former names in them. A program that imports them keeps working.
+"""The former paths of modules, and the former names in them.
 
+Every former path imports. Only ``caserver.client`` and ``caserver.errors`` also promise each name and argument.
 Nothing is loaded before a program asks for it. caserver itself uses only the present names.
 """
 
