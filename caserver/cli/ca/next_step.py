@@ -37,13 +37,13 @@ def next_step(verdict: Verdict) -> str:
     if findings and findings[0].severity is Severity.PENDING:
         return "stop no further server; to wait for the outcome, run: caserver doctor"
     if findings and findings[0].severity is Severity.FAILURE:
-        return ("solve the first problem: " if len(findings) > 1 else "") + translated(_remedy(findings[0]))
+        return ("solve the first problem: " if len(findings) > 1 else "") + _remedy(findings[0])
     if verdict.refusal:
         return translated(verdict.refusal.remedy)
     if gap := next(iter(verdict.judgement.unread.values()), None):
         return _TO_KNOW.get(gap.code, "try again; `caserver doctor` may show the cause")
     if findings:
-        return ("for the first warning, " if len(findings) > 1 else "") + translated(_remedy(findings[0]))
+        return ("for the first warning, " if len(findings) > 1 else "") + _remedy(findings[0])
     return _while_healthy(verdict)
 
 
@@ -74,6 +74,7 @@ def _continued(text: str) -> str:
 
 
 def _remedy(check: Check) -> str:
+    remedy = check.remedy
     if check.command and check.code in _WITH_COMMAND:
-        return _WITH_COMMAND[check.code].format(check.command)
-    return check.remedy
+        remedy = _WITH_COMMAND[check.code].format(check.command)
+    return translated(remedy, check.subject)

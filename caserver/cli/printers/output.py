@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TextIO, TypeVar, cast
 
@@ -16,7 +17,8 @@ from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
 from caserver.cli.printers.streams import flush
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import resolved, translated
+from caserver.cli.wording.references import resolved, translated, translated_remedy
+from caserver.common.text.fields import FaultyConfig, fault_text
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -85,15 +87,19 @@ def _with_short_remedies(document: object) -> object:
         return [_with_short_remedies(item) for item in document]
     if not isinstance(document, dict):
         return document
+    subject = document.get("Subject", "")
     return {
-        key: translated(value) if key in ("Remedy", "Action") else _with_short_remedies(value)
+        key: translated(value, subject) if key in ("Remedy", "Action") else _with_short_remedies(value)
         for key, value in document.items()
     }
 
 
 def listed_faults(heading: str, exc: InvalidConfig) -> str:
     """Return the faults of a configuration below a heading, one a line."""
-    return heading + "".join(f"\n    {line}".rstrip(" ") for line in translated(exc.detail).splitlines())
+    text = exc.detail
+    if isinstance(exc, FaultyConfig):
+        text = fault_text([replace(fault, remedy=translated_remedy(fault.remedy)) for fault in exc.faults])
+    return heading + "".join(f"\n    {line}".rstrip(" ") for line in translated(text).splitlines())
 
 
 def escaped(document: DocumentT) -> DocumentT:

@@ -67,7 +67,7 @@ def translated(sentence: str, *values: str) -> str:
 
 
 def translated_remedy(remedy: str) -> str:
-    """Return the remedy of a ``ClientError``, with references for its variables, too. No other sentence advises one."""
+    """Return the remedy of a ``ClientError`` or a ``Fault``, with references for its variables, too."""
     return translated(re.sub(rf"\b{_VARIABLE}\b", lambda found: variable_name(found[1]), remedy))
 
 

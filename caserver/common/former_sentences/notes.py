@@ -68,7 +68,7 @@ _SENTENCES = (
 
 
 def _listed(text: str) -> list[str]:
-    """Split a list. The last name of a long one keeps its "and 3 more", so the list prints as it came."""
+    """Split a list. An ending such as "and 3 more" stays with the last name, so the list prints as it came."""
     return text.split(", ") if text else []
 
 

@@ -18,11 +18,11 @@ from caserver.common.programs import read_command
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
 from caserver.common.settings.ownership import read_group, read_mode, read_user
-from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, Fields
+from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE, Fault, FaultyConfig, Fields
 from caserver.common.text.setting import defaults_of
 from caserver.common.text.text_files import path_setting
 from caserver.common.text.values import Misread, is_spiffe_id
-from caserver.errors import InvalidConfig, InvalidRequest
+from caserver.errors import InvalidRequest
 from caserver.host.workload.access import Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
     CREDENTIALS,
@@ -152,7 +152,7 @@ def read_settings(
         top.fault("workload", "missing", remedy)
     _check_together(top, settings)
     if faults := [*merged.faults, *variables.faults, *map(merged.located, top.faults)]:
-        raise InvalidConfig("\n".join(map(str, faults)))
+        raise FaultyConfig([dataclasses.replace(fault, heading="") for fault in faults])
     return settings
 
 

@@ -9,7 +9,7 @@ import pytest
 from caserver.cli import main
 from caserver.cli.frame.failures import Action, ActionFailed, CommandFailed, UsageError
 from caserver.cli.frame.flags import Command, Flag, options
-from caserver.cli.printers.output import as_json, complain, say, table
+from caserver.cli.printers.output import as_json, complain, say, table, with_short_remedies
 from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
 from caserver.cli.wording.printer import printing_with
 from caserver.cli.wording.references import command_name, resolved, translated, variable_name
@@ -121,6 +121,14 @@ def test_a_translated_sentence_has_short_names_or_its_own_words():
         assert resolved(translated(sentence)) == with_short_names(sentence)
         with printing_with(FrozenPrinter({})):
             assert resolved(translated(sentence)) == sentence
+
+
+def test_the_remedy_of_a_check_keeps_its_subject_in_json():
+    check = {"Subject": "before connect ca rotate", "Remedy": f"copy before connect ca rotate, and {SENT}"}
+
+    (shown,) = json.loads(as_json(with_short_remedies([check])))
+
+    assert shown["Remedy"] == f"copy before connect ca rotate, and {SHOWN}"
 
 
 def test_a_name_that_was_always_short_decides_for_each_stream(capsys):

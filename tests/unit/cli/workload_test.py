@@ -56,6 +56,13 @@ def test_a_fault_of_the_token_file_names_the_variable_that_is_set(variable, tmp_
     assert f"{variable}: " in capsys.readouterr().err
 
 
+def test_the_remedy_for_an_invalid_token_names_the_variable_that_wins(tmp_path, capsys) -> None:
+    environ = {"CASERVER_HTTP_TOKEN": "\N{SNOWMAN}", "CONSUL_HTTP_ADDR": f"unix://{tmp_path}/api"}
+
+    assert main(["workload", "-service=web", f"-out={tmp_path}/web", "-once"], environ) == 1
+    assert "-token-file, CASERVER_HTTP_TOKEN or" in capsys.readouterr().err
+
+
 def test_the_environment_names_server_and_token() -> None:
     found = read(
         "-service=web",
