@@ -57,7 +57,6 @@ def test_restores_break_no_invariant():
     assert restores > 0
 
 
-@pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("seed", range(1, 7))
 def test_changes_of_the_servers_break_no_invariant(seed: int):
     first = simulate(seeded(seed), steps=STEPS, restores=True, members=True)

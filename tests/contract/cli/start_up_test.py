@@ -52,6 +52,7 @@ def collecting(words: str, before: str = "", run: str = "main()") -> list[str]:
     return [sys.executable, "-c", code + "print(gc.isenabled(), gc.get_threshold() == usual)", *words.split()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "is_usual"),
     [

@@ -10,6 +10,8 @@ import pytest
 from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT
 from tests.testkit.processes.preloaded import TEMPLATES, Templates
 
+pytestmark = pytest.mark.slow  # each template imports the whole server
+
 
 @pytest.fixture(scope="module")
 def templates():
@@ -42,7 +44,6 @@ def test_the_servers_of_a_cluster_have_different_hash_seeds(templates, tmp_path)
     assert len(set((tmp_path / "log").read_text().split())) == 3
 
 
-@pytest.mark.slow
 def test_a_fork_dies_with_its_template_which_is_replaced(templates, tmp_path):
     log = tmp_path / "log"
     output, theirs = socket.socketpair()

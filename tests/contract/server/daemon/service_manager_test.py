@@ -51,7 +51,7 @@ def await_line(process: subprocess.Popen[str], text: str) -> None:
     assert any(text in line for line in process.stdout or ()), f"exit code {process.wait()}"
 
 
-@pytest.mark.quick(cases=1)
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_server_reports_its_state_and_follows_an_early_reload(program: str, tmp_path: Path) -> None:
     (port,) = free_ports(1)
