@@ -7,7 +7,6 @@ a time: they need no token and change nothing.
 from __future__ import annotations
 
 import logging
-import os
 import ssl
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
@@ -34,6 +33,7 @@ from caserver.client.client import (
 from caserver.client.connection import Kept
 from caserver.client.refusals import is_unknown_token as is_unknown_token  # noqa: PLC0414 - releases had it here
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.server_order import own_order, random_start
 from caserver.client.waits import USUAL, Limits, Waits
 from caserver.common.join_string import is_server
 from caserver.common.net.signs_of_life import DIGEST
@@ -165,8 +165,9 @@ class Servers:
     ) -> None:
         """``settings`` are those of every server; their address and token are ignored. ClientError for a wrong address.
 
-        ``start`` is the index of the first server to call, so that many clients can begin at different ones. With
-        ``on_list``, ``addresses`` follows the list of the cluster, and any thread calls it after a change.
+        ``start`` is the index of the first server to call, and a larger one also chooses the order of the others
+        (``server_order``). Blocking queries return to the first choice some time after a failure. With ``on_list``,
+        ``addresses`` follows the list of the cluster, and any thread calls it after a change.
         """
         self.runtime = runtime
         self._settings = settings or ClientSettings()
@@ -175,7 +176,8 @@ class Servers:
         self._credentials = credentials or FixedToken(None)
         self._renewable = credentials if isinstance(credentials, Renewable) else None
         self.authorities = authorities or Authorities()
-        self._current = self.addresses[start % len(self.addresses)]
+        self._start = start
+        self._current = self._first_choice = own_order(self.addresses, start)[0]
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
         self.presence: Mapping[str, str] = {}  # parameters by which blocking queries show that a holder is connected
         self._checked: str | None = None  # the server that has passed the check, and not failed since
@@ -185,7 +187,7 @@ class Servers:
         self._unawaited = WeakSet[Client]()
         self._call_ended = runtime.condition()
         self._kept, self._closed = Kept(), False
-        self._waits = Waits()
+        self._waits = Waits(runtime.entropy.uniform(0.0, 1.0))
         self._query: tuple[Client | None, float] = None, -inf  # the last blocking query, and its planned end
         self._is_query_outdated = False  # another token has ended it
         for each in self.addresses:
@@ -197,13 +199,16 @@ class Servers:
         settings = ClientSettings.from_environ(environ)
         file, token = variable(environ, "HTTP_TOKEN_FILE"), variable(environ, "HTTP_TOKEN")
         credentials = TokenFile(Path(file)) if file else FixedToken(Secret(token) if token else None)
-        # Processes begin at different servers.
-        return cls(addresses or [settings.address], settings=settings, credentials=credentials, start=os.getpid())
+        start = random_start(SYSTEM.entropy)
+        return cls(addresses or [settings.address], settings=settings, credentials=credentials, start=start)
 
     def roots(self) -> Answer:
         """Return the first acceptable roots that any server shows, and use that server from now on."""
+        return self._roots_from(self._current)
+
+    def _roots_from(self, first: str) -> Answer:
         clients: list[Client] = []
-        idle, failures = self._in_turn(self._current), dict[str, ClientError]()
+        idle, failures = self._in_turn(first), dict[str, ClientError]()
         results = _Results(self.runtime)
         count, is_due, slow = len(idle), True, set[str]()
         try:
@@ -282,6 +287,8 @@ class Servers:
         with self._call_ended:  # a second connection costs a handshake, just when the servers are slow
             was_idle = self._call_ended.wait_for(self._is_idle, self._limits().busy)
         at, began = self._checked, clock.monotonic()
+        if was_idle and at is not None and self._waits.returns(began, is_first_choice=at == self._first_choice):
+            return self._roots_from(self._first_choice)
         if at is not None:
             wait = self._waits.plan(began, digest) if was_idle else self._waits.probe(began)
             try:
@@ -424,7 +431,7 @@ class Servers:
         return self._current
 
     def _in_turn(self, first: str) -> deque[str]:
-        found = deque(self.addresses)
+        found = deque(own_order(self.addresses, self._start))
         found.rotate(-found.index(first) if first in found else 0)
         return found
 
@@ -438,10 +445,13 @@ class Servers:
         named = roots.headers.get("X-Caserver-Servers", "").split(",")
         is_verified = self._settings.verify and at.startswith("https://")
         if self._on_list is not None and is_verified and all(map(is_server, named)):
-            found = {at, *(f"https://{each}" for each in named)}  # this host may reach none of the others
+            listed = {f"https://{each}" for each in named}
+            found = {at, *listed}  # this host may reach none of the others
             if found != set(self.addresses) and not self._closed:
                 self.addresses = tuple(sorted(found))
                 self._on_list()
+            # A move would drop an address that the cluster does not list, such as that of a load balancer.
+            self._first_choice = own_order(self.addresses, self._start)[0] if at in listed else at
 
     def _trust(self, pems: tuple[str, ...]) -> None:
         former, self.authorities.pems = self.authorities.pems, pems

@@ -18,6 +18,8 @@ PENDING_MAX = 30.0  # after which a pending change is no longer expected to end 
 POLLING = 3600.0  # without signs of life, after they have not arrived
 _CHANGE_LASTS = 600.0  # in which a fleet follows a change of the roots
 CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
+# Least and most seconds until a host returns to its first choice. Each move or change of the roots begins them again.
+RETURN_AFTER = (_CHANGE_LASTS, LONGEST)
 _PROOF = 2  # signs that show that the way is open; some proxies pass only the first one
 
 
@@ -52,7 +54,10 @@ class Wait(NamedTuple):
 class Waits:
     """The memory of one client. Only the thread of its queries plans."""
 
-    def __init__(self) -> None:
+    def __init__(self, chance: float = 0.0) -> None:
+        """``chance`` is a random number from 0 to 1, so that the hosts of a failed server do not return together."""
+        self._return_after = RETURN_AFTER[0] + chance * (RETURN_AFTER[1] - RETURN_AFTER[0])
+        self._displaced_at = inf  # since when the queries go to another server than the first choice
         self._sources: list[Callable[[], float]] = []
         self._pending_since: dict[int, float] = {}  # by position of the source
         self._wait = WAIT
@@ -68,9 +73,23 @@ class Waits:
         self._pending_since = since = {at: since.get(at, now) for at, each in enumerate(left) if not each}
         return min((each for at, each in enumerate(left) if each or now < since[at] + PENDING_MAX), default=inf)
 
+    def returns(self, now: float, *, is_first_choice: bool) -> bool:
+        """Note the server of the next query, and return whether the client should try its first choice instead.
+
+        That costs a handshake, so it waits for a quiet moment.
+        """
+        self._displaced_at = inf if is_first_choice else min(self._displaced_at, now)
+        if self._until_return(now) > 0 or self.until_call(now) <= USUAL.busy:
+            return False
+        self._displaced_at = inf
+        return True
+
+    def _until_return(self, now: float) -> float:
+        return max(self._displaced_at, self._changed_at) + self._return_after - now
+
     def plan(self, now: float, digest: str) -> Wait:
         """Plan a query. With the ``digest`` of the last answer, it may ask for signs of life."""
-        seconds = ceil(min(self.until_call(now) or SHORT, LONGEST) * 100) / 100
+        seconds = ceil(min(self.until_call(now) or SHORT, max(self._until_return(now), WAIT), LONGEST) * 100) / 100
         silence = min(seconds, self._wait)
         timeout = max(silence + LATE, self.limits(now).answer)
         if digest and seconds > silence and now >= self._polls_until:

@@ -13,6 +13,7 @@ from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.leaf import Identities
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.server_order import random_start
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.errors import InvalidConfig
 from caserver.host.workload.machines import JWTSource
@@ -86,13 +87,12 @@ def servers_of(
     on_list: Callable[[], object] | None = None,
     runtime: Runtime = SYSTEM,
 ) -> Servers:
-    """Return the servers. Each host begins at another one. With ``on_list``, they follow the list of the cluster."""
-    start = int(runtime.entropy.uniform(0, len(access.servers)))
+    """Return the servers. Each host has its own order. With ``on_list``, they follow the list of the cluster."""
     return Servers(
         access.servers,
         settings=access.client,
         credentials=credentials,
-        start=start,
+        start=random_start(runtime.entropy),
         authorities=authorities,
         on_list=on_list,
         runtime=runtime,

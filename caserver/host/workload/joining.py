@@ -31,6 +31,7 @@ from caserver.client.join_file import read_invitation
 from caserver.client.login import former_host_hint
 from caserver.client.model.answer import are_namesakes
 from caserver.client.runtime import SYSTEM, Runtime
+from caserver.client.server_order import random_start
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state
 from caserver.common.environment import epoch_seconds
@@ -102,7 +103,7 @@ def join_with(
     settings = replace(wanted.access.client, token=None, https=True, verify=True)
     known = Authorities(fingerprints=given.fingerprints)
     # Hosts begin at different servers.
-    start = int(given.host, 16) if isinstance(given, JoinString) else int(runtime.entropy.uniform(0, len(addresses)))
+    start = int(given.host, 16) if isinstance(given, JoinString) else random_start(runtime.entropy)
     ca = Servers(wanted.access.servers or addresses, settings=settings, start=start, authorities=known, runtime=runtime)
     ca.check = _trust_domain  # no request goes to a server that has not shown its CA
     try:

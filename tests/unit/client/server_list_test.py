@@ -6,9 +6,11 @@ from contextlib import ExitStack
 import pytest
 
 from caserver.client import ClientError, ClientSettings
+from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fake_ca import ROOTS, FakeCA, Refusal, serving
+from tests.testkit.doubles.fakes import ManualClock
 
 
 @pytest.fixture
@@ -66,3 +68,22 @@ def test_only_a_verified_server_with_acceptable_roots_names_others(cas, tmp_path
         foreign.roots()
 
     assert [len(each.addresses) for each in (*clients, foreign)] == [1, 1, 1]
+
+
+@pytest.mark.parametrize("start", [0, 1])
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_a_client_spreads_over_the_learned_servers_unless_it_would_lose_its_address(cas, tmp_path, is_listed, start):
+    (first, old), (_, new) = cas
+    for ca, _ in cas if is_listed else ():
+        ca.headers["X-Caserver-Servers"] += "," + old.removeprefix("https://")
+    clock = ManualClock()
+    settings = ClientSettings(ca_file=tmp_path / "web-ca.pem")
+    servers = Servers([old], settings=settings, start=start, on_list=lambda: None, runtime=Runtime(clock))
+    servers.roots()
+    for _ in range(3):
+        first.asked.clear()
+        servers.newer_roots(1)
+        clock.jump(1800)
+
+    assert bool(first.asked) == (not is_listed or sorted([old, new])[start] == old)
+    assert set(servers.addresses) == {old, new}

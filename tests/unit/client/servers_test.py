@@ -176,3 +176,23 @@ def test_a_server_whose_clock_is_ahead_does_not_decide_that_a_token_has_expired(
         clock.set_wall(-3600)
 
         assert servers.call("PUT", SIGN).json() == {}
+
+
+def test_a_client_returns_to_its_first_choice_once_that_answers_again(cas):
+    (first, first_address), (second, second_address) = cas
+    clock = ManualClock()
+    servers = Servers([first_address, second_address], runtime=Runtime(clock))
+    first.refusals = {ROOTS: Refusal(500, "No cluster leader")}
+    servers.roots()
+
+    def asked_after(seconds):
+        clock.jump(seconds)
+        before = len(first.asked), len(second.asked)
+        servers.newer_roots(1)
+        return len(first.asked) - before[0], len(second.asked) - before[1]
+
+    assert [asked_after(seconds) for seconds in (0, 599, 1201, 0)] == [(0, 1), (0, 1), (1, 1), (0, 1)]
+    first.refusals = {}
+    assert [asked_after(seconds) for seconds in (1800, 0, 1800)] == [(1, 0)] * 3
+    servers.call("GET", ROOTS)
+    assert first.asked[-1][1] == ROOTS

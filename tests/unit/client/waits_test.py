@@ -85,3 +85,44 @@ def test_a_silent_server_is_left_within_35_seconds_and_a_slow_one_gets_30_during
         30,
         35,
     ]
+
+
+@pytest.mark.parametrize(("chance", "seconds"), [(0.0, 600), (0.5, 1200), (1.0, 1800)])
+def test_a_displaced_host_ends_its_query_to_return_and_tries_again_as_much_later(chance, seconds):
+    waits = Waits(chance)
+
+    for since in (100, 100 + seconds):
+        assert not waits.returns(since, is_first_choice=False)
+        assert waits.plan(since, "d").seconds == seconds
+        assert not waits.returns(since + seconds - 1, is_first_choice=False)
+        assert waits.returns(since + seconds, is_first_choice=False)
+
+
+def test_a_host_at_its_first_choice_stays():
+    waits = Waits()
+    waits.returns(0, is_first_choice=False)
+
+    assert not waits.returns(5000, is_first_choice=True)
+    assert waits.plan(5000, "d").parameters == SIGNS
+
+
+def test_a_host_does_not_return_while_the_fleet_follows_a_change():
+    waits = Waits()
+    waits.answered(0, "7")
+    waits.returns(0, is_first_choice=False)
+
+    waits.answered(500, "8")
+
+    assert [waits.returns(now, is_first_choice=False) for now in (600, 1099, 1100)] == [False, False, True]
+
+
+def test_a_host_does_not_return_just_before_a_call_but_soon_afterwards():
+    calls = [1.0]
+    waits = Waits()
+    waits.expect(lambda: calls[0])
+    waits.returns(0, is_first_choice=False)
+
+    assert not waits.returns(600, is_first_choice=False)
+    calls[0] = inf
+    assert waits.plan(601, "d").parameters == POLL
+    assert waits.returns(602, is_first_choice=False)
