@@ -8,7 +8,8 @@ Begin with ``client`` for single requests, or with ``identity`` for a service.
   ``tunnel``: when ``HTTPS_PROXY`` is used.
 * ``failures``: the exceptions. ``connect_errors``: why a connection failed. ``refusals``: recognizes an unknown token.
   ``list_results``: the error of one leaf among several.
-* ``servers``: chooses a server, and fails over. ``authorities``: learns new CAs of HTTPS.
+* ``servers``: chooses a server, and fails over. ``server_order``: in which order.
+  ``authorities``: learns new CAs of HTTPS.
 * ``login``: gets and renews short-lived tokens. ``host_proofs``: logs a host in, also with a wrong clock.
   ``host_keys``: its key files. ``machine``: what it says of itself. ``join_file``: reads its join string.
 * ``identity``: TLS contexts that renew themselves. ``peers``: which peers they accept.
@@ -16,9 +17,11 @@ Begin with ``client`` for single requests, or with ``identity`` for a service.
 * ``feed``, ``directory``, ``workload_api``: get identities from the servers, from files, or from the workload agent.
   ``spiffe_messages``: the messages of the Workload API and of SDS.
 * ``model/``: when a leaf is renewed, and which roots are trusted. ``state_file``: keeps that memory across a restart.
-* ``waits``: the length of blocking queries. ``grants``: asks for the names of the next leaves.
+* ``waits``: the length of blocking queries, and the return to the first server.
+  ``grants``: asks for the names of the next leaves.
   ``bundles``: fetches partners' bundles.
 * ``reports``: when the servers are told what is in effect. ``effect``: the content of such a report.
+  ``failed_orders``: which failed orders it names.
 * ``probe``: tests a running program with handshakes. ``post_quantum/``: whether it would accept ML-DSA.
 * ``leaf_files``: recognizes the files of our leaves. ``foreign_files``: the files with the roots of partners.
 * ``runtime``, ``condition``: time, randomness and threads.

@@ -19,6 +19,7 @@ from msgspec import field
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.failed_orders import FailedOrders, status_of
 from caserver.client.grants import Grant, fetch_grants
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.list_results import ListResult
@@ -41,7 +42,7 @@ from caserver.client.model.step import (
     time_problem,
 )
 from caserver.client.reports import Reporter
-from caserver.client.servers import Servers, is_outage, is_unknown_token
+from caserver.client.servers import Servers, is_outage
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy
 from caserver.common.key_types import PrivateKey
@@ -67,6 +68,7 @@ _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
 _PAUSES = 4  # in a row, at most
+_PAUSES_FOR_REPORT = 28  # the same while a report is near: a command may have to wait for ``holder_times.PAUSE``
 _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
 _REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a permission
 
@@ -123,7 +125,7 @@ class Feed:
         self._foreign_ids: Mapping[str, str] = {}  # by service: why these servers do not issue its given SPIFFE ID
         self._is_permitted = False  # one of them has got a leaf since the last question
         self._problems: dict[str, str] = {}  # by service or subject
-        self._forbidden: set[str] = set()  # services whose last order the servers have refused with 403
+        self._failed_orders = FailedOrders()
         self._subscribers = [*subscribers]
         self._changed = servers.runtime.condition()  # guards everything above
         self._closed = False
@@ -219,10 +221,14 @@ class Feed:
                 backoff.reset()
 
     def _rest(self, *, has_changed: bool) -> None:
-        """Leave the connection to other calls. After a change, the next one may follow soon, so rest only while a call is near."""
-        for _ in range(_PAUSES):
+        """Leave the connection to other calls. After a change, the next one may follow soon, so rest only while a call is near.
+
+        A query before a near report would only fetch the same roots again. An order may need new roots, so it delays them less.
+        """
+        for done in range(1, _PAUSES_FOR_REPORT + 1):
             self._pause(_PAUSE)
-            if has_changed and self._servers.until_call() > _PAUSE:
+            is_call_near = self._servers.until_call() <= _PAUSE
+            if (has_changed and not is_call_near) or (done >= _PAUSES and not (is_call_near and self._until_order())):
                 return
 
     def _until_order(self) -> float:
@@ -408,7 +414,7 @@ class Feed:
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         if foreign := self._foreign(roots, services):
-            self._failed(foreign, is_outage=False)
+            self._failed(foreign, is_outage=False, statuses={})
             services = [each for each in services if each not in foreign]
             if not services:
                 return False
@@ -427,7 +433,9 @@ class Feed:
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
             problems = dict.fromkeys(services, str(exc))
-            self._failed(problems, retry_after, is_outage=is_outage(exc), forbidden=_forbidden_by(exc, services))
+            self._failed(
+                problems, retry_after, is_outage=is_outage(exc), statuses=dict.fromkeys(services, status_of(exc))
+            )
             return False
         self._note({_TOKEN: ""})
         return self._receive(roots, private_keys, results)
@@ -439,15 +447,14 @@ class Feed:
     def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
-        forbidden = []
+        statuses = dict[str, int]()
         for (service, key), result in zip(private_keys.items(), results, strict=True):
             try:
                 new[service] = _checked(result, key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
                 self._servers.note_refusal(result.refusal)
-                if result.status == HTTPStatus.FORBIDDEN:
-                    forbidden.append(service)
+                statuses[service] = result.status
         self._catch_up_on_partners(new)
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
@@ -455,8 +462,8 @@ class Feed:
             accepted = {service: leaf for service, leaf in new.items() if self._accepts(leaf)}
             problems |= {each: "the leaf leads to no root of the trust bundle" for each in new if each not in accepted}
             has_outage = any(result.status >= HTTPStatus.INTERNAL_SERVER_ERROR for result in results)
-            self._forbidden -= accepted.keys()
-            self._failed(problems, is_outage=has_outage, forbidden=forbidden)
+            self._failed_orders.remove(accepted)
+            self._failed(problems, is_outage=has_outage, statuses=statuses)
             self._note(dict.fromkeys(accepted, ""))
             if accepted:
                 _log_lost_names(self.identities.leaves, accepted)
@@ -473,10 +480,11 @@ class Feed:
         retry_after: float | None = None,
         *,
         is_outage: bool,
-        forbidden: Collection[str] = (),
+        statuses: Mapping[str, int],
     ) -> None:
         with self._changed:
-            self._forbidden = self._forbidden.difference(problems).union(forbidden)
+            for service in problems:
+                self._failed_orders.add(service, statuses.get(service, 0), self._clock.monotonic())
             self._advance(Failed({each: self._entropy.uniform(0.0, 1.0) for each in problems}, retry_after, is_outage))
             self._note(problems)
 
@@ -500,8 +508,8 @@ class Feed:
             self._reporter.follow(
                 self._memory,
                 self._now(),
-                failing=failing,
-                forbidden=self._forbidden,
+                failing=failing.difference(self._failed_orders.put_off(self._clock.monotonic())),
+                forbidden=self._failed_orders.forbidden,
                 is_connected=_BUNDLE not in failing,
             )
 
@@ -529,12 +537,6 @@ class Feed:
 def _listed(services: Sequence[str]) -> str:
     more = len(services) - _LISTED_MAX
     return ", ".join(services[:_LISTED_MAX]) + (f" and {more} more" if more > 0 else "")
-
-
-def _forbidden_by(error: ClientError, services: Sequence[str]) -> Sequence[str]:
-    """Return the services of an order if the servers have refused it as a whole. An unknown token cannot report that."""
-    is_forbidden = isinstance(error, UnexpectedResponse) and error.status == HTTPStatus.FORBIDDEN
-    return services if is_forbidden and not is_unknown_token(error) else ()
 
 
 def _log_lost_names(former: Mapping[str, Leaf], new: Mapping[str, Leaf]) -> None:

@@ -54,3 +54,42 @@ def test_an_agent_leaves_a_server_that_hangs_between_two_signs_within_45_seconds
         assert moved >= {host for host, at in last.items() if at == server.name}
 
     run(story)
+
+
+def test_an_hour_after_a_rolling_restart_each_agent_is_back_at_its_server():
+    def story(world: World) -> None:
+        def places():
+            return {host: server for _, host, server, _ in answers(world, 0)}
+
+        world._wait(3600)
+        before = places()
+        for server in world.cluster.servers.values():
+            server.kill()
+            world._wait(20)
+            server.start()
+            world._wait(20)
+        assert places() != before
+
+        world._wait(3600)
+
+        assert places() == before
+
+    run(story)
+
+
+def test_an_agent_does_not_poll_while_its_command_runs():
+    def story(world: World) -> None:
+        host = next(
+            host for host in world.hosts if any("exec" in program.settings for program in host.programs.values())
+        )
+        for program in host.programs.values():
+            program.slowness = 5
+        since = len(world.trace)
+        world.operator.change("rotate")
+        world._wait(70)
+        targets = [target for _, name, _, target in answers(world, since) if name == host.name]
+
+        assert any("/report" in target for target in targets)
+        assert not [target for target in targets if re.search(r"[?&]wait=1s", target)]
+
+    run(story)

@@ -13,6 +13,7 @@ import pytest
 
 from caserver.client import Identity
 from caserver.client.effect import Effect
+from caserver.client.failed_orders import BUSY_FOR
 from caserver.client.feed import Feed
 from caserver.client.login import AuthMethodLogin, Login
 from caserver.client.reports import OwnReporter, Reporter
@@ -232,6 +233,26 @@ def test_a_failing_order_is_reported_with_the_withdrawn_root(ca):
         ca.reported(obstacle="", path=ca.tags())
 
 
+def test_an_order_that_a_busy_server_puts_off_is_reported_as_a_failure_only_after_a_minute():
+    ca = FakeCA(clock := ManualClock())
+    ca.window = 0
+    ca.take_reports()
+    with feeding(ca, runtime=Runtime(clock)) as (feed, _):
+        ca.reported(obstacle="")
+        ca.refusals[SIGN] = Refusal(429, "the server is overloaded, try again later", {"Retry-After": "1"})
+        ca.rotate()
+        wait_for("the refusal", lambda: "overloaded" in feed.problem("web") or None)
+        clock.jump(BUSY_FOR - 1)
+        ca.take_reports("2")
+        next_roots(ca)
+        assert not any(service.obstacle for report in ca.reports for service in report.services)
+
+        clock.jump(1)
+        ca.wake()
+
+        ca.reported(obstacle=Obstacle.NO_LEAF)
+
+
 @pytest.mark.parametrize("had_leaf", [False, True])
 def test_a_refused_service_without_a_valid_leaf_is_reported_repeatedly(had_leaf):
     ca = FakeCA(clock := ManualClock())
@@ -310,7 +331,8 @@ def test_a_report_waits_for_a_pending_change_and_a_failure_does_not(ca):
     with feeding(ca, reporter=lambda servers: Reporter(servers, NAME)) as (feed, reporter):
         reporter.update(99, {"web": Effect(is_pending=True)})
         wait_for("a leaf", lambda: feed.identities.leaves or None)
-        next_roots(ca)
+        ca.wake()
+        ca.await_request(f"index={ca.index}")
         assert not ca.reports
         reporter.update(99, {"web": Effect(obstacle=Obstacle.COMMAND_FAILED, is_pending=True)})
         ca.reported(obstacle=Obstacle.COMMAND_FAILED)
