@@ -53,8 +53,7 @@ class Reads:
             return
         for number in [number for number, each in self._rounds.items() if each.term != core.term()]:
             self._finish(number, "leadership was lost")
-        self._repeat_lost()
-        if not self._waiting or not core.term_applied():
+        if not (self._waiting or self._is_unanswered()) or not core.term_applied():
             return
         self.last_round += 1
         waiting, self._waiting = self._waiting, []
@@ -93,11 +92,10 @@ class Reads:
         holds = (term, listed) == (self._core.term(), self._members.configuration.index)
         return started + self._timing.timeout_min / 4 if holds else float("-inf")
 
-    def _repeat_lost(self) -> None:
-        """Move the reads of a round without answers into the next one."""
-        before = self._clock.monotonic() - 2 * self._timing.heartbeat
-        for number in [number for number, each in self._rounds.items() if each.started < before]:
-            self._waiting += self._rounds.pop(number).waiting
+    def _is_unanswered(self) -> bool:
+        """Return whether the last round may be lost. It stays open beside the next one, because its answers may only be late."""
+        last = self._rounds.get(self.last_round)
+        return last is not None and last.started < self._clock.monotonic() - 2 * self._timing.heartbeat
 
     def _give_up(self, reason: str) -> None:
         waiting, self._waiting = self._waiting, []

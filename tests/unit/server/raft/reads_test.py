@@ -99,3 +99,20 @@ def test_a_renewed_lease_is_published_at_once() -> None:
 
     assert lab["A"].engine.leadership().fresh_until > lab.clock.elapsed
     assert lab["A"].engine.leadership_key() != before
+
+
+def test_a_confirmation_counts_although_it_comes_after_the_question_was_repeated():
+    lab = Lab("ABC")
+    lab.elect("A")
+    lab.run(0.3)
+    results = []
+    lab["A"].engine.barrier(results.append)
+    lab["A"].engine.tick()
+    lab.deliver("A", "B")
+
+    lab.clock.elapsed += 2.5 * TIMING.heartbeat
+    lab["A"].engine.tick()
+    assert results == []
+    lab.deliver("B", "A")
+
+    assert results == [None]
