@@ -9,6 +9,6 @@ Begin with ``listening``.
 * ``unix_socket``: owner and mode of a socket. ``web_server``: aiohttp behind a listener.
   ``service_manager``: notifies systemd.
 * ``proxy``: reads ``HTTPS_PROXY`` and ``NO_PROXY``. ``host_port``: writes an address.
-  ``tls_errors``: the names of failed handshakes.
+  ``tls_errors``: the names of failed handshakes. ``dead_links``: tells a cut connection from a slow peer.
 * ``error_headers``: carry the code and values of an error. ``signs_of_life``: the interim answers of a long query.
 """

@@ -23,7 +23,7 @@ from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.api.signs import PAUSE_MIN, Waiter
 from caserver.server.operations.cluster import ReadIndex
-from caserver.server.raft.ports import Leadership
+from caserver.server.raft.ports import FROZEN_AFTER, Leadership
 from caserver.server.replication.log import passed
 from caserver.server.replication.selectors import applied_index
 from caserver.server.state.stored.model import CAState
@@ -34,7 +34,6 @@ LONGEST_MAX = 1800.0  # seconds; the same with signs of life
 _WAIT_STEPS = (1 / 4, 1 / 8, 1 / 16, 1 / 32)  # seconds; a wait ends at a multiple of the largest one that fits
 _STEPS_MIN = 16  # in a wait; Consul also waits up to a sixteenth longer
 APPLY_DEADLINE = 5.0  # seconds for the local state to reach an index that the leader named
-FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 CONTACT_MAX = 31536000.0  # seconds; the headers show this if the leader was never heard
 _DEFAULT = Options()
 

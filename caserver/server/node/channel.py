@@ -25,6 +25,7 @@ import structlog
 from aiohttp import hdrs, web
 
 from caserver.common.awaiting import shielded
+from caserver.common.net.dead_links import end_when_dead
 from caserver.common.net.host_port import host_port
 from caserver.common.net.listening import Limits
 from caserver.common.net.web_server import WebServer
@@ -43,9 +44,10 @@ _NUMBER_BYTES = 8  # before each frame
 _CONNECTIONS_MAX = 1024  # from all peers
 _CONNECT_TIMEOUT = 3.0  # seconds, including the handshakes
 _NEWCOMERS = 64  # connections at the listener that have not yet presented the certificate of a peer
-_HEARTBEAT = (
-    4.0  # seconds between two signs of life on an idle connection; after half of it without an answer it is closed
-)
+_DEAD_AFTER = 6  # seconds without a TCP acknowledgement
+# Seconds until a ping on a silent connection, which ends after half as long again. A peer that is only busy must keep it,
+# because it could not finish a new handshake either.
+_HEARTBEAT = 20.0
 _SHUTDOWN_TIMEOUT = 5.0
 _CLOSING_TIMEOUT = 1.0  # seconds that a peer has to confirm the end of a connection
 _log = structlog.get_logger("caserver.forwarding")
@@ -70,9 +72,10 @@ class _PeerConnector(aiohttp.TCPConnector):
         connection = await super().connect(req, traces, timeout)
         transport = connection.transport
         proven = None if transport is None else certified_name(transport.get_extra_info("ssl_object"))
-        if proven != self._expected:
+        if transport is None or proven != self._expected:
             connection.close()
             raise _WrongPeer(f"it identifies itself as {proven!r}")
+        end_when_dead(transport.get_extra_info("socket"), _DEAD_AFTER)
         return connection
 
 

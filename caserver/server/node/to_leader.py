@@ -5,12 +5,16 @@ Step 3 of a leaf: ask the leader.
 During an election the client holds the request and retries it until ``hold_timeout``. Retries are safe: signing again
 wastes only a serial number, and a write carries a request ID by which the leader finds the effect of the first attempt. If
 the outcome of a write stays unknown, the caller gets ``CommitUnknown``, whatever the later attempts returned.
+
+A leader that is in contact, and signs too late again and again, is overloaded. A retry would add to its work, and no other server would do
+better. So the caller gets ``RateLimited``, and keeps its connection.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from math import inf
 from typing import Any, Protocol
 
 import msgspec
@@ -29,6 +33,7 @@ from caserver.errors import (
     NoLeader,
     NotInitialized,
     NotLeader,
+    RateLimited,
     TrialEnded,
     Unavailable,
 )
@@ -39,7 +44,7 @@ from caserver.server.operations.ca import DROP_AFTER, ChangeConfiguration
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import Answer, AnswerT, Request
 from caserver.server.operations.table import require_level_of
-from caserver.server.raft.ports import Leadership
+from caserver.server.raft.ports import FROZEN_AFTER, Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
@@ -48,6 +53,8 @@ HELD_BYTES_MAX = 32 << 20  # size of their frames together
 UNREADABLE_FOR = 30.0  # seconds that an unreadable frame counts; a server that is not ready may get no further request
 _REQUEST_ID_BYTES = 16
 _REROUTE_AFTER = 0.25  # seconds without an answer after which a change of leader ends the attempt
+_OVERLOAD_LASTS = 30.0  # seconds after the last late leaves
+_TIMEOUTS = CommitUnknown, Unavailable  # without their subclasses, which name another cause
 _BACKOFF = (0.05, 0.5)  # first and longest pause while the leader stays the same, in seconds
 
 _Route = tuple[str | None, bool, int, str]
@@ -114,6 +121,7 @@ class LeaderClient:
         self._rounds: dict[bool, asyncio.Task[Answer]] = {}  # reads that have not been sent yet
         self._round_locks = {False: asyncio.Lock(), True: asyncio.Lock()}
         self._unreadable: _Unreadable | None = None
+        self._late_since = self._late_at = -inf  # monotonic; the first and the last late leaves in a row
 
     @property
     def misunderstanding(self) -> str:
@@ -202,11 +210,38 @@ class LeaderClient:
         The leader drops late signatures too, but its process may pause after that check. Nothing was proposed before the
         attempt began, so its duration bounds the age of the leaves.
         """
+        if not request.operation.signs:
+            return await self._execute_or_forward(caller, request)
         began = self._clock.monotonic()
-        answer = await self._execute_or_forward(caller, request)
-        if request.operation.signs and self._clock.monotonic() - began > DROP_AFTER:
-            raise CommitUnknown(f"the leaves arrived later than {DROP_AFTER:g} s after the request and were dropped")
+        seen = route(self._log.state, self._log.leadership)
+        try:
+            answer = await self._execute_or_forward(caller, request)
+            if self._clock.monotonic() - began > DROP_AFTER:
+                raise CommitUnknown(
+                    f"the leaves arrived later than {DROP_AFTER:g} s after the request and were dropped"
+                )
+        except Unavailable as exc:
+            if type(exc) in _TIMEOUTS and self._is_in_contact(seen) and self._is_late_again(began):
+                text = f"the leader has not signed within {DROP_AFTER:g} s; try again later"
+                raise RateLimited(text, retry_after=DROP_AFTER) from exc
+            raise
         return answer
+
+    def _is_late_again(self, began: float) -> bool:
+        """Note a failed attempt. Return whether it is late, and began after another late one: a single stall is no overload."""
+        now = self._clock.monotonic()
+        if now - began < DROP_AFTER:
+            return False
+        if now - self._late_at > _OVERLOAD_LASTS:
+            self._late_since = now
+        self._late_at = now
+        return began >= self._late_since
+
+    def _is_in_contact(self, seen: _Route) -> bool:
+        """Return whether Raft has kept its leader since ``seen``, and still runs."""
+        leadership = self._log.leadership
+        is_frozen = self._clock.monotonic() - leadership.seen_at > FROZEN_AFTER
+        return route(self._log.state, leadership) == seen and not is_frozen
 
     async def _execute_or_forward(self, caller: Caller, request: Request[Any]) -> Answer:
         leadership = self._log.leadership

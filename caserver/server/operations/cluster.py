@@ -20,6 +20,9 @@ from caserver.server.operations.request import (
 )
 
 _LIST_TIMEOUT = 15.0  # seconds: the longest election timeout, then one command through the log
+# Seconds. All blocking queries of a follower depend on this answer, so a timeout makes its hosts reconnect. An election or a
+# dead connection ends the wait sooner.
+_CONFIRM_TIMEOUT = 25.0
 
 
 class ReadAt(Answer, frozen=True):
@@ -28,7 +31,7 @@ class ReadAt(Answer, frozen=True):
     index: int
 
 
-@operation(None, READ_TIMEOUT, writes=Writes.NOTHING)
+@operation(None, _CONFIRM_TIMEOUT, writes=Writes.NOTHING)
 class ReadIndex(Request[ReadAt], frozen=True):
     """Ask which index a read needs; ``consistent`` makes the leader prove its leadership to a quorum first."""
 

@@ -22,6 +22,7 @@ State_co = TypeVar("State_co", covariant=True)
 Result_co = TypeVar("Result_co", covariant=True)
 
 CLOCK_SKEW_MAX = 30.0  # seconds by which right wall clocks may differ
+FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 
 KeyIds = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=256)], ...], msgspec.Meta(max_length=32)]
 

@@ -276,6 +276,7 @@ class FakeLog:
         self.addresses: dict[str, ServerAddress] = {}
         self.is_removed = False
         self.fresh_until = float("inf")  # end of the lease
+        self.seen_at = float("inf")  # an earlier time stands for a frozen thread of Raft
         self.unproven = False  # a leader without a quorum: barriers fail
 
     def elsewhere(self, node: str, *, tripwire: Tripwire | None = None) -> FakeLog:
@@ -294,7 +295,7 @@ class FakeLog:
         shared = self._shared
         peers = {view.node: True for view in shared.views if view.node != self.node} | self.links
         tables = (peers, set(shared.unlisted), dict(self.addresses), dict(self.releases), dict(self.keys))
-        clocks = (self.fresh_until, self.clock_offset, self.outvoted, self.majority_clock)
+        clocks = (self.fresh_until, self.seen_at, self.clock_offset, self.outvoted, self.majority_clock)
         facts = (self.node, shared.leader, shared.term, shared.list_index, self.is_removed, clocks, tables)
         if facts != self._facts:  # tests ask millions of times
             self._facts, self._leadership = facts, self._new_leadership(peers)
@@ -308,6 +309,7 @@ class FakeLog:
             term=shared.term,
             is_leader=shared.leader == self.node,
             fresh_until=self.fresh_until,
+            seen_at=self.seen_at,
             clock_offset=self.clock_offset,
             clock_outvoted=self.clock_offset if self.outvoted else 0.0,
             majority_clock=self.majority_clock,

@@ -30,6 +30,7 @@ from msgspec import Struct
 
 from caserver.common.backoff import Backoff
 from caserver.common.net.acceptor import Acceptor
+from caserver.common.net.dead_links import end_when_dead
 from caserver.common.net.throttle import Throttle
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import HELLO_BYTES_MAX, Hello, Membership
@@ -45,7 +46,7 @@ UNAUTHENTICATED_CALM = 16  # with more of them, the listener accepts one connect
 ACCEPT_PAUSE_SECONDS = 0.01
 _BACKLOG = 128  # small, so that a peer passes a full backlog at that rate before its attempt times out
 _DISTRUST = "it holds another cluster_secret: write the same one on every server"
-_DEAD_MILLISECONDS = 3000  # without a TCP acknowledgement; then the link is dead and is dialled again
+_DEAD_AFTER = 3  # seconds without a TCP acknowledgement; then the link is dead and is dialled again
 
 # Log event for each counted event.
 _EVENTS = {
@@ -455,19 +456,10 @@ async def _listen(bind: Address) -> socket.socket:
 
 
 def _tune(transport: asyncio.Transport) -> None:
-    """Send without delay and notice a dead link in seconds. Some systems lack some of the options."""
+    """Send without delay and notice a dead link in seconds."""
     connection: socket.socket = transport.get_extra_info("socket")
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    for name, value in (
-        ("TCP_USER_TIMEOUT", _DEAD_MILLISECONDS),
-        ("TCP_KEEPIDLE", 2),
-        ("TCP_KEEPINTVL", 1),
-        ("TCP_KEEPCNT", 3),
-    ):
-        option = getattr(socket, name, None)
-        if option is not None:
-            connection.setsockopt(socket.IPPROTO_TCP, option, value)
+    end_when_dead(connection, _DEAD_AFTER)
 
 
 def _is_ip(host: str) -> bool:

@@ -15,6 +15,7 @@ from caserver.errors import (
     NoLeader,
     NotInitialized,
     NotLeader,
+    ProviderUnavailable,
     RateLimited,
     Unavailable,
 )
@@ -147,6 +148,65 @@ async def test_late_leaves_are_dropped(here: bool, sign: Request[Any]) -> None:
     assert await outcome(node, sign) == SIGNED
     assert len(script.seen) == 2
     assert {caller.request_id for caller, _ in script.seen} == {""}
+
+
+def slow_leader(*, here: bool = False, error: CaserverError | None = None, meanwhile=lambda _node: None):
+    """Return a server whose leader needs just too long for each answer, and the script of that leader."""
+
+    async def late() -> Answer:
+        await node.clock.sleep(5.1)
+        meanwhile(node)
+        if error:
+            raise error
+        return SIGNED
+
+    script = Script(late)
+    node = Node(local=script) if here else Node(remote=script)
+    return node, script
+
+
+@pytest.mark.parametrize("error", [None, CommitUnknown("n2 did not answer"), Unavailable("the signature was dropped")])
+@pytest.mark.parametrize("here", [True, False])
+async def test_a_leader_that_is_late_again_is_overloaded_and_gets_no_retry(here, error) -> None:
+    node, script = slow_leader(here=here, error=error)
+    await outcome(node, SIGN, seconds=11)
+    script.seen.clear()
+
+    refusal = await outcome(node, SIGN)
+
+    assert (type(refusal), refusal.retry_after, len(script.seen)) == (RateLimited, 5, 1)
+
+
+async def test_a_single_stall_is_no_overload_however_many_leaves_it_delays() -> None:
+    async def stalled() -> Answer:
+        await node.clock.sleep(5.1)
+        return SIGNED
+
+    node = Node(remote=Script(stalled, stalled, SIGNED, SIGNED, stalled, SIGNED))
+    other = asyncio.ensure_future(node.leader.execute(CALLER, SIGN))
+
+    assert await outcome(node, SIGN) == SIGNED
+    await node.clock.advance(31)
+    assert (await other, await outcome(node, SIGN)) == (SIGNED, SIGNED)
+
+
+async def test_a_late_provider_is_no_overload() -> None:
+    node, _ = slow_leader(error=ProviderUnavailable("Vault did not answer"))
+
+    assert [type(await outcome(node, SIGN)) for _ in range(2)] == [ProviderUnavailable] * 2
+
+
+async def test_late_leaves_are_no_overload_while_the_leader_changes() -> None:
+    node, _ = slow_leader(here=True, meanwhile=lambda node: node.log.become_leader())
+
+    assert isinstance(await outcome(node, SIGN, seconds=11), NoLeader)
+
+
+async def test_late_leaves_are_no_overload_while_raft_is_frozen() -> None:
+    node, _ = slow_leader(here=True)
+    node.log.seen_at = node.clock.monotonic()
+
+    assert isinstance(await outcome(node, SIGN, seconds=11), NoLeader)
 
 
 async def test_a_change_may_take_longer_than_a_signature() -> None:

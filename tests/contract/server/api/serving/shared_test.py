@@ -12,12 +12,12 @@ from msgspec.structs import replace
 
 from caserver.common.net.listening import Limits
 from caserver.server.api.call import Call
-from caserver.server.api.freshness import FROZEN_AFTER
 from caserver.server.api.handlers import agent, connect_ca
 from caserver.server.api.http.front import Connection, Entrance, Front
 from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.options import Options
 from caserver.server.api.serving.responder import Responder
+from caserver.server.raft.ports import FROZEN_AFTER
 from tests.testkit.api.connections import LOOPBACK, Wire
 from tests.testkit.api.world import running
 
