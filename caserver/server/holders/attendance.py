@@ -20,6 +20,7 @@ from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.state.stored.value import Value
 
 LINGER = 15.0  # seconds after a query in which its agent sends the next one; a busy agent takes up to 11
+_TICK = 1.0  # seconds between two looks for lapsed contacts
 SIZE_MAX = 200_000  # records and the services in them; then a quarter is evicted
 _SWEEP_MIN = 1000
 _SERVICE_MAX = 256  # characters
@@ -128,7 +129,10 @@ class OwnContacts:
         self._next_time = next_time
         self._clock = clock
         self._queries = Counter[_Client]()
-        self._ended = OrderedDict[_Client, float]()  # monotonic end of the last query, the earliest first
+        # The end of the last query by ``_listened`` and by the monotonic clock, the earliest first.
+        self._ended = OrderedDict[_Client, tuple[float, float]]()
+        self._wakes_at = inf  # monotonic; while ``run`` sleeps
+        self._overslept = 0.0  # seconds so far
         self._has_ended = asyncio.Event()
 
     def begin(self, holder: str, reporter: str) -> None:
@@ -146,7 +150,7 @@ class OwnContacts:
         self._queries[holder, reporter] -= 1
         if self._queries[holder, reporter] <= 0:
             del self._queries[holder, reporter]
-            self._ended[holder, reporter] = self._clock.monotonic()
+            self._ended[holder, reporter] = self._listened(), self._clock.monotonic()
             self._has_ended.set()
 
     def note_call(self, holder: str, reporter: str) -> None:
@@ -168,19 +172,29 @@ class OwnContacts:
 
     def close_lapsed(self) -> None:
         """End each contact that has had no query for ``LINGER``."""
-        now = self._clock.monotonic()
-        while self._ended and next(iter(self._ended.values())) + LINGER <= now:
-            client, ended_at = self._ended.popitem(last=False)
-            left_at = epoch_seconds(self._clock) - int(now - ended_at)
+        while self._ended and next(iter(self._ended.values()))[0] + LINGER <= self._listened():
+            client, (_, ended_at) = self._ended.popitem(last=False)
+            left_at = epoch_seconds(self._clock) - int(self._clock.monotonic() - ended_at)
             self._write(replace(self._record(*client), left_at=left_at, at=self._next_time()))
 
     async def run(self) -> None:
         """Call ``close_lapsed`` in time, until cancelled."""
         while await self._has_ended.wait():
             while self._ended:
-                await self._clock.sleep(max(1.0, next(iter(self._ended.values())) + LINGER - self._clock.monotonic()))
+                self._wakes_at = self._clock.monotonic() + _TICK
+                await self._clock.sleep(_TICK)
+                self._overslept += max(0.0, self._clock.monotonic() - self._wakes_at)
+                self._wakes_at = inf
                 self.close_lapsed()
             self._has_ended.clear()
+
+    def _listened(self) -> float:
+        """Return the monotonic time without the delays of the event loop.
+
+        During such a delay, the next query of a host may wait unread. If the delay counted, an overloaded server would take
+        its hosts for away, and ``-skip-away`` would cut them off.
+        """
+        return min(self._clock.monotonic(), self._wakes_at) - self._overslept
 
     def _record(self, holder: str, reporter: str) -> Attendance:
         key = holder, reporter, self._server

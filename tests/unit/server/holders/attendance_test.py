@@ -1,6 +1,10 @@
-"""The table of contacts is bounded."""
+"""The table of contacts is bounded, and a contact lapses only while its server listens."""
 
-from caserver.server.holders.attendance import Attendance, AttendanceTable
+from itertools import count
+
+from caserver.server.daemon.supervision import Supervisor
+from caserver.server.holders.attendance import LINGER, Attendance, AttendanceTable, OwnContacts
+from tests.testkit.doubles.fakes import ManualClock
 
 
 def test_a_caller_with_many_names_or_services_displaces_only_its_own_records():
@@ -22,3 +26,26 @@ def test_only_the_latest_record_of_a_contact_is_passed_on():
         table.add(Attendance("host a", reporter, "n1"), number, expired_at=0)
 
     assert [[number for number, _ in table.after(after, 2)] for after in (0, 1, 4)] == [[1, 3], [3, 4], []]
+
+
+async def test_a_server_that_has_stalled_does_not_take_its_hosts_for_away():
+    clock = ManualClock()
+    table = AttendanceTable()
+    numbers = count(1)
+
+    def write(record):
+        table.add(record, next(numbers), expired_at=0)
+
+    contacts = OwnContacts(table, server="n1", process="p", write=write, next_time=clock.monotonic, clock=clock)
+    async with Supervisor().running("contacts", contacts.run):
+        contacts.note_call("host a", "1")
+        ended_at = int(clock.now().timestamp())
+        await clock.advance(2)
+
+        clock.jump(3 * LINGER)
+        contacts.close_lapsed()  # as a census does, before the timer has fired
+        await clock.advance(LINGER - 4)
+        assert [record.left_at for record in table] == [0]
+
+        await clock.advance(2)
+        assert [record.left_at for record in table] == [ended_at]
