@@ -84,6 +84,7 @@ MODULES = {
 _CLI = "cli.released.former_names."
 _LEVELS = "server.state.stored.level_numbers."
 _IDENTITY = "server.holders.identity."
+_OF_CENSUS = {**_moved("", _IDENTITY, "holder_of"), "DeletedCallers": "server.holders.deleted.DeletedCallers"}
 _SEALED = "server.state.stored.sealed."
 
 # Former path -> former name in that module -> present path and name.
@@ -185,7 +186,7 @@ NAMES = {
     "state.configuration": _moved("", _SEALED, "secret_purpose"),
     "state.federation": _moved("", _LEVELS, "FEDERATION_LEVEL"),
     "state.grants": _moved("", "server.state.machine.claims.", "NO_GRANTS"),
-    **dict.fromkeys(("state.holders", "server.state.views.holders"), _moved("", _IDENTITY, "holder_of")),
+    **dict.fromkeys(("state.holders", "server.state.views.holders"), _OF_CENSUS),
     **dict.fromkeys(
         ("state.receipt", "server.state.views.receipt"), _moved("", _IDENTITY, "ledger_name read_ledger_name")
     ),

@@ -15,7 +15,8 @@ Nothing here decides trust.
 * ``programs``: parses a command of the operator. ``command_output``: runs it within limits.
   ``systems``: refuses a wrong operating system.
 * ``environment``: the clock and randomness. ``workers``: threads. ``lane``: their share for slow work.
-  ``awaiting``: timeouts on the event loop. ``backoff``: the pauses between retries.
+  ``awaiting``: timeouts on the event loop. ``long_work``: does not hold that loop.
+  ``backoff``: the pauses between retries.
 
 This wing may import only ``errors``.
 """

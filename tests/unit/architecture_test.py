@@ -100,6 +100,7 @@ ROOMS = {
         "net",
         "backoff",
         "awaiting",
+        "long_work",
         "lane",
         "workers",
         "environment",

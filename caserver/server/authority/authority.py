@@ -166,7 +166,7 @@ class Authority:
         libraries: Libraries,
         backups_of: AskBackups,
         download: Download,
-        records: Records | None = None,
+        records: Records,
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
 
@@ -240,6 +240,7 @@ class Authority:
             take=self._take_step,
             rotation=self._rotation,
             census=census,
+            records=records,
             reissued=reissued,
             pod_leaves=pod_leaves,
             gate=gate,
@@ -248,9 +249,7 @@ class Authority:
             clock=clock,
         )
         self._dismissals = Dismissals(census=census, clock=clock)
-        self._keepers = (
-            [FailureKeeper(log, records, clock), ExcusalKeeper(log, records, clock, census)] if records else []
-        )
+        self._keepers = [FailureKeeper(log, records, clock), ExcusalKeeper(log, records, clock, census)]
         self._signing_request = SigningRequest(
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )

@@ -38,7 +38,7 @@ skip            one revocation may go on without a process   in the state, until
 ==============  ======================================================================================================
 ``presence``    connected, away or unknown; ``disturbances`` remembers why agents may be reconnecting
 ``processes``   which processes a holder has, and which of them are gone or no longer serve the service
-``census``      all holders, from all sources
+``census``      all holders; ``counting`` finds them in all sources
 ``evidence``    who has confirmed a goal, who is verified, and who blocks; ``findings`` and ``reasons`` put it in words
 ``risks``       when a holder that stays behind breaks
 ==============  ======================================================================================================
@@ -47,6 +47,7 @@ skip            one revocation may go on without a process   in the state, until
 
 **The other files.**
 
+* ``running_count``: follows the reports between two censuses. It can only say "not yet".
 * ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
 * ``receipt_eviction``: which receipts a full table drops.
 * ``pods``: which leaves a pod uses, and when it gets new ones. ``pod_table``: the index of their receipts.

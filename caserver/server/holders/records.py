@@ -19,9 +19,11 @@ from typing import Protocol
 from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
+from caserver.common.long_work import Steps, at_once, in_turns
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.holders.attendance import Attendance, AttendanceTable, OwnContacts
 from caserver.server.holders.census import Census
+from caserver.server.holders.counting import count_holders
 from caserver.server.holders.pod_table import MaySign, PodTable
 from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
 from caserver.server.holders.presence import Coverage
@@ -216,18 +218,26 @@ class Records(ABC):
 
     def reissued(self, state: CAState) -> int:
         """Return how many leaves a rotation replaces."""
-        receipts, servers = (each for _, each in self._known.values()), len(self._log.leadership.peers) + 1
+        return at_once(self.counting_reissued(state))
+
+    def counting_reissued(self, state: CAState) -> Steps[int]:
+        """Like ``reissued``, but in steps."""
+        receipts = [receipt for _, receipt in self._known.values()]
+        servers = len(self._log.leadership.peers) + 1
         tallied = self._tallies.live(state)
         return reissued_leaves(state, receipts, tallied=tallied, servers=servers, now=epoch_seconds(self._clock))
 
-    def window(self, state: CAState) -> float:
-        """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little."""
+    def window(self, state: CAState, leaves: int | None = None) -> float:
+        """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little.
+
+        ``leaves`` is a recent result of ``reissued``, which saves a count.
+        """
         occasion = state.roots_index, state.restored_index, epoch_seconds(self._clock) // HOUR
-        changes, (counted_for, counted_at, leaves) = self._added + state.index, self._counted
+        changes, (counted_for, counted_at, _) = self._added + state.index, self._counted
         size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
         if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:
-            self._counted = occasion, changes, (leaves := self.reissued(state))
-        return renew_window(state, leaves)
+            self._counted = occasion, changes, self.reissued(state) if leaves is None else leaves
+        return renew_window(state, self._counted[2])
 
     @property
     def number(self) -> int:
@@ -268,9 +278,12 @@ class Records(ABC):
         found.pod_signers = self._pods.renewers(state.acl, now)
         found.is_bundle_read = abs(now - self._bundle_read_at) < _READ_LASTS
         found.is_offer_read = abs(now - self._offer_read_at) < _READ_LASTS
+        found.number = self._number
+        found.receipts = len(receipts)
         found.running_for, found.remembered_from = self.running_for, self._tallies.first_index()
         reports = [*self._reports] if self._takes_reports else []
-        steps = found.take(
+        steps = count_holders(
+            found,
             state,
             receipts,
             reports,
@@ -280,8 +293,7 @@ class Records(ABC):
             complete=complete,
             contacts=[*self._contacts],
         )
-        for _ in steps:
-            await self._clock.sleep(0)
+        await in_turns(self._clock, steps)
         if state.level < PRESENCE_LEVEL:  # from then on, the state keeps them
             self._keep_cut_off(found)
         return found

@@ -8,8 +8,10 @@ A caller that makes up names raises it only so far, and no longer after its dele
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
+from caserver.common.long_work import Steps
+from caserver.server.holders.census import AT_ONCE
 from caserver.server.holders.deleted import DeletedCallers, has_left
 from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
@@ -28,25 +30,27 @@ NAMED_LEAVES_MAX = 500  # the same for all names that one caller has given itsel
 SPARE = 0.0  # ``Receipt.first_at`` of a cached leaf that a rotation does not replace; see ``node.leaf_cache``
 
 
-def reissued_leaves(state: CAState, receipts: Iterable[Receipt], *, tallied: int, servers: int, now: int) -> int:
+def reissued_leaves(state: CAState, receipts: Sequence[Receipt], *, tallied: int, servers: int, now: int) -> Steps[int]:
     """Return how many leaves a rotation replaces. ``tallied`` live leaves are known to have had a receipt.
 
     For leaves whose receipts are lost, the hosts and tokens in the state give an estimate.
     """
-    receipts = [*receipts]
     # Pods renew at their own times.
     replaced = [each for each in receipts if each.not_after > now and not isinstance(each, PodReceipt)]
-    known = _of_holders(_held_leaves(state, replaced)) + _of_caches(replaced, servers)
+    held = yield from _held_leaves(state, replaced)
+    known = _of_holders(held) + _of_caches(replaced, servers)
     # A cached leaf also has a receipt without a holder, and counts only by that one.
     seen = sum(not (each.holder and each.cache) for each in receipts)
     return _with_unknown(state, known, with_receipts=max(seen, tallied), servers=servers)
 
 
-def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Counter[str]:
+def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Steps[Counter[str]]:
     """Count the services of each holder that orders its own leaves. A deleted caller must not lengthen the window."""
     listed, deleted = {root.id for root in state.roots}, DeletedCallers(state)
     held = set[tuple[str, str]]()
-    for each in receipts:
+    for done, each in enumerate(receipts, 1):
+        if done % AT_ONCE == 0:
+            yield
         key = each.holder, each.service
         if each.cache or not each.is_held or key in held:
             continue

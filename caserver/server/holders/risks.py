@@ -14,8 +14,10 @@ from functools import cached_property
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.long_work import Steps
 from caserver.pki.chain import accepts
 from caserver.pki.effect_report import Obstacle, tag_of_id
+from caserver.server.holders.census import AT_ONCE
 from caserver.server.holders.evidence import Timing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
@@ -42,20 +44,22 @@ class Risk(Struct, frozen=True, order=True):
 
 def risks(
     state: CAState, holdings: Iterable[Holding], findings: Iterable[FullFinding], goal: Goal, timing: Timing
-) -> dict[FullFinding, Risk]:
+) -> Steps[dict[FullFinding, Risk]]:
     """Return the risk of each holder that is behind, unless it is moving, or plans to move in time."""
     moving = {Reason.MOVING, *([Obstacle.LOADING] if timing.waited < timing.window + GRACE else [])}
     stuck = [each for each in findings if each.is_behind and each.reason not in moving]
     by_name, outlook, found = defaultdict[tuple[str, str], list[Holding]](list), _Outlook(state, goal, timing.now), {}
     for holding in holdings if stuck else ():
         by_name[holding.service, holding.name].append(holding)
-    for each in stuck:
+    for done, each in enumerate(stuck, 1):
         # A program that reads the cache of a server may have the name of one that reports.
         is_by_receipt = each.reason == Reason.NO_NEW_LEAF
         own = (one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports))
         risk = min((risk for one in own for risk in outlook.of(one)), default=None)
         if risk is not None and not timing.now < each.due_at <= risk.at:
             found[each] = replace(risk, is_reported=False) if each.is_vanished else risk
+        if done % AT_ONCE == 0:
+            yield
     return found
 
 

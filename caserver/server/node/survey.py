@@ -1,13 +1,14 @@
 """The holders as every signal shows them: commands, metrics and the page.
 
 A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
-findings. Renewals and logins of healthy holders cannot. The route of the verdict reads only the kept survey, which ``Surveyor.run`` renews.
+findings (``holders.running_count``). Renewals, logins and the moves of healthy holders cannot. The route of the verdict reads only
+the kept survey, which ``Surveyor.run`` renews.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 
@@ -15,15 +16,15 @@ import structlog
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.awaiting import shielded, wait_at_most, within
+from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.long_work import Steps, in_turns
 from caserver.common.pod_times import PROJECTION
-from caserver.server.holders.attendance import LINGER, Attendance
-from caserver.server.holders.census import Census, pause_after
+from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.census import AT_ONCE, Census
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.disturbances import disturbance
-from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weigh
-from caserver.server.holders.excusals import out_of_contact
+from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weighing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder
@@ -32,10 +33,12 @@ from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
 from caserver.server.holders.risks import Risk, risks
+from caserver.server.holders.running_count import RunningCount, lasts_in_change
 from caserver.server.node.receipts import Receipts
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.replication.selectors import links
+from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
 
@@ -44,7 +47,10 @@ LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
 REFRESH = 2.0  # least seconds between two looks in the background
-_BACKGROUND_FACTOR = 6  # in a large fleet, the background pauses this many times as long as callers do
+# In a large fleet, the background pauses this many times as long as callers do: with readers of ``latest``, and without any.
+_READ_FACTOR = 6
+_UNREAD_FACTOR = 24
+_UNREAD_MAX = 60.0  # seconds
 
 _log = structlog.get_logger("caserver.node.survey")
 
@@ -58,6 +64,7 @@ class Survey(Struct, frozen=True, dict=True):
     evidence: Evidence
     timing: Timing
     risks: dict[FullFinding, Risk]
+    reissued: int  # leaves that a rotation replaces
 
     @cached_property
     def failing(self) -> list[FullFinding]:
@@ -105,6 +112,14 @@ class Survey(Struct, frozen=True, dict=True):
         kinds = ([each for each in kind if search in each.service][:most] for kind in (self.failing, self.at_risk))
         return [*dict.fromkeys(each for kind in kinds for each in kind)]
 
+    def with_evidence(self, evidence: Evidence, now: int) -> Survey:
+        """Return the survey after some followers have moved."""
+        left = set(evidence.findings) if self.risks else set()
+        found = {finding: risk for finding, risk in self.risks.items() if finding in left}
+        passed = max(0, now - self.timing.now)
+        timing = replace(self.timing, now=now, age=self.timing.age + passed, waited=self.timing.waited + passed)
+        return Survey(self.census, evidence, timing, found, self.reissued)
+
     def says_the_same(self, other: Survey) -> bool:
         """Return whether both name the same holders for the same reasons."""
         mine, theirs = self.census, other.census
@@ -120,18 +135,12 @@ class _Kept(Struct):
     """A survey, and all that tells whether it still holds."""
 
     survey: Survey
+    count: RunningCount
     ordinal: int  # of the census
     occasion: object
-    goal: Goal
-    number: int  # of the last receipt or report that was looked at
-    acl_index: int  # at the last look
-    accounts: dict[Holder, object]  # of the holders that it names, each with its ``_standing``
-    earliest: float  # monotonic time before which news cause no further census
-    until: float
-    edits: object
-    others: set[Holder]  # all holders that are no hosts
     roots: object  # ``_roots`` at the time of the census
-    pause: float  # least seconds between two censuses of this size
+    number: int  # of the last receipt or report that was looked at
+    edits: object
 
 
 class Surveyor:
@@ -144,25 +153,38 @@ class Surveyor:
         self._contacts: dict[str, int] = {}  # by the ID of their host
         self._reports: dict[str, _Reports] = {}  # by the ID of their host
         self._scrape: asyncio.Future[Survey] | None = None
+        self._is_wanted = asyncio.Event()  # ``latest`` has found no survey, or an old one
+        self._wanted_from = 0.0  # monotonic time from which it counts as old
         self.taken = 0  # censuses so far
         self.edition = 0  # rises when a survey says something else than the former one
 
     async def current(self, *, exact: bool = False) -> Survey:
-        """Return a survey with the present findings. Its counts of healthy holders may be old, unless it is ``exact``."""
+        """Return a survey with the present findings. Its counts of healthy holders may be old, unless it is ``exact``.
+
+        An exact survey needs no census while followers are behind, because it then says "not yet" anyway.
+        """
         before = self.taken
         async with self._turn:
             kept = self._kept
             # Callers that wait together share a census, if it began after they came.
             is_shared = kept is not None and kept.ordinal > before and kept.occasion == self._occasion()
-            if kept is None or not (is_shared or (not exact and self._holds(kept))):
+            if kept is None or not (
+                is_shared or (await self._holds(kept) and (not exact or _is_under_way(kept.count)))
+            ):
                 kept = await self._take()
             return kept.survey
 
     async def latest(self) -> Survey | None:
         """Return the kept survey, and start no census; None if it has compared the holders with other roots."""
         async with self._turn:
-            kept = self._kept
-            return kept.survey if kept and kept.roots == _roots(self._log.state, self._log.leadership) else None
+            survey = self._present()
+            if survey is None or self._clock.monotonic() >= self._wanted_from:
+                self._is_wanted.set()
+            return survey
+
+    def _present(self) -> Survey | None:
+        kept = self._kept
+        return kept.survey if kept and kept.roots == _roots(self._log.state, self._log.leadership) else None
 
     async def run(self) -> None:
         """Renew the kept survey when it is outdated, until cancelled."""
@@ -173,8 +195,25 @@ class Surveyor:
             except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
                 _log.exception("cannot count the holders")
                 self._kept = None
-            pause = _BACKGROUND_FACTOR * self._kept.pause if self._kept else LASTS_IN_DOUBT
-            await wait_at_most(self._clock, max(REFRESH, pause), self._log.changed(_roots, roots))
+                await wait_at_most(self._clock, LASTS_IN_DOUBT, self._log.changed(_roots, roots))
+            else:
+                await self._rest(self._kept.count.pause if self._kept else 0.0, roots)
+
+    async def _rest(self, pause: float, roots: object) -> None:
+        """Wait for the next look in the background.
+
+        A change of the roots keeps the servers of a large fleet busy. So only a reader makes them count at once, and in a
+        revocation they count for nobody else.
+        """
+        self._is_wanted.clear()
+        self._wanted_from = self._clock.monotonic() + max(REFRESH, _READ_FACTOR * pause)
+        seconds = max(REFRESH, min(_UNREAD_FACTOR * pause, _UNREAD_MAX))
+        if _READ_FACTOR * pause <= REFRESH:
+            await wait_at_most(self._clock, seconds, first(self._log.changed(_roots, roots), self._is_wanted.wait()))
+            return
+        await wait_at_most(self._clock, seconds, self._is_wanted.wait())
+        while is_unfinished(self._log.state) and self._present() is None and not self._is_wanted.is_set():
+            await wait_at_most(self._clock, seconds, self._is_wanted.wait())
 
     async def promptly(self) -> Survey | None:
         """As ``current``, but return the former survey rather than wait for a server that hangs."""
@@ -208,7 +247,7 @@ class Surveyor:
                 by_service.setdefault(each.service, []).append(each)
         if self._kept is None:
             return {}
-        goal, now = self._kept.goal, epoch_seconds(self._clock)
+        goal, now = self._kept.count.goal, epoch_seconds(self._clock)
         return {service: are_confirmed(each) for service, each in by_service.items() if _has_goal(each, goal, now)}
 
     def unverified(self, host_id: str) -> set[str]:
@@ -222,30 +261,19 @@ class Surveyor:
         roots = state.roots_index, disturbance(state, leadership), state.revocation, state.dismissed
         return roots, links(state, leadership), takes_reports(state, leadership)
 
-    def _holds(self, kept: _Kept) -> bool:
-        state, now = self._log.state, self._clock.monotonic()
-        if now >= kept.until or kept.occasion != self._occasion():
+    async def _holds(self, kept: _Kept) -> bool:
+        """Take the records that have arrived, and return whether the next census can wait."""
+        count = kept.count
+        if kept.occasion != self._occasion() or not count.holds(self._clock.monotonic()):
             return False
-        if self._changes_presence(self._receipts.contacts_after(kept.number), kept) or self._has_lost_grant(kept):
-            kept.until = kept.earliest
-        arrived, kept.number = self._receipts.after(kept.number), self._receipts.number
-        standings, kept.acl_index = kept.accounts.items() if state.acl.index != kept.acl_index else (), state.acl.index
-        self._note_contacts(arrived)
-        if any(_is_news(each, kept, state) for each in arrived) or any(
-            _standing(state, account) != standing for account, standing in standings
-        ):
-            kept.until = kept.earliest
-        return now < kept.until
-
-    def _changes_presence(self, contacts: Iterable[Attendance], kept: _Kept) -> bool:
-        """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
-        for record in contacts:
-            holder = read_holder(record.holder)
-            if record.left_at or holder.owner in kept.accounts:
-                return True
-            if holder.host_id:
-                kept.survey.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
-        return False
+        count.has_news = count.has_news or self._has_lost_grant(kept)
+        await in_turns(self._clock, count.following(self._log.state, self._receipts))
+        self._note_contacts(self._receipts.after(kept.number))
+        kept.number = self._receipts.number
+        if count.evidence is not kept.survey.evidence:
+            kept.survey = kept.survey.with_evidence(count.evidence, epoch_seconds(self._clock))
+            self.edition += 1
+        return count.holds(self._clock.monotonic())
 
     def _has_lost_grant(self, kept: _Kept) -> bool:
         """Return whether a host reports on a service that an operator has just taken from it. Logins are no edits."""
@@ -263,52 +291,50 @@ class Surveyor:
                 at = each.seen_at if isinstance(each, Reported) else int(each.at)
                 self._contacts[host_id] = min(now, max(at, self._contacts.get(host_id, 0)))
                 if isinstance(each, Reported):
-                    self._note_report(host_id, each)
-
-    def _note_report(self, host_id: str, report: Reported) -> None:
-        known, key = self._reports.setdefault(host_id, {}), (report.service, report.reporter)
-        if known.get(key, report).at <= report.at:
-            known[key] = report
+                    _note_report(self._reports.setdefault(host_id, {}), each)
 
     async def _take(self) -> _Kept:
         self.taken += 1
-        receipts, state, occasion, number = self._receipts, self._log.state, self._occasion(), self._receipts.number
+        receipts, state, occasion = self._receipts, self._log.state, self._occasion()
         census, goal = await receipts.census(state, always=True), Goal.of_today(state)
+        leaves = await in_turns(self._clock, receipts.counting_reissued(state))
         at = epoch_seconds(self._clock)
         waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN else None
-        timing = Timing.of(state, at, receipts.window(state), waited=waited, at_most=receipts.running_for)
-        evidence, holdings = weigh(state, census, goal, timing), census.holdings
-        found = risks(state, holdings, evidence.findings, goal, timing)
-        survey = Survey(replace(census, holdings=[]), evidence, timing, found)
-        hosts = sorted((each for each in holdings if each.host_id), key=lambda each: each.last_contact)
-        self._contacts = {each.host_id: each.last_contact for each in hosts}
-        self._reports = {}
-        for holding in hosts:
-            for report in holding.running:
-                self._note_report(holding.host_id, report)
+        timing = Timing.of(state, at, receipts.window(state, leaves), waited=waited, at_most=receipts.running_for)
+        evidence = await in_turns(self._clock, weighing(state, census, goal, timing))
+        found = await in_turns(self._clock, risks(state, census.holdings, evidence.findings, goal, timing))
+        survey = Survey(replace(census, holdings=[]), evidence, timing, found, leaves)
+        self._contacts, self._reports = await in_turns(self._clock, _by_host(census.holdings))
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
-        now, lasts = self._clock.monotonic(), min(_lasts(survey), census.presence_lasts)
-        pause = pause_after(len(holdings))
-        earliest = now + int(pause)
-        accounts = {each: _standing(state, each) for each in _accounts(survey, holdings)} if lasts else {}
-        others = {holding.holder for holding in holdings if not holding.host_id}
-        until = max(earliest, now + lasts)
-        self._kept = _Kept(
-            survey,
-            self.taken,
-            occasion,
-            goal,
-            number,
-            state.acl.index,
-            accounts,
-            earliest,
-            until,
-            state.edits,
-            others,
-            _roots(state, self._log.leadership),
-            pause,
-        )
+        lasts = _lasts(survey, len(census.holdings))
+        count = RunningCount(state, census, evidence, goal, timing, now=self._clock.monotonic(), lasts=lasts)
+        roots = _roots(state, self._log.leadership)
+        self._kept = _Kept(survey, count, self.taken, occasion, roots, census.number, state.edits)
         return self._kept
+
+
+def _by_host(holdings: Iterable[Holding]) -> Steps[tuple[dict[str, int], dict[str, _Reports]]]:
+    """Return the last contact and the reports of each host."""
+    contacts = dict[str, int]()
+    reports = dict[str, _Reports]()
+    for done, holding in enumerate(holdings, 1):
+        if host_id := holding.host_id:
+            contacts[host_id] = max(holding.last_contact, contacts.get(host_id, 0))
+            for report in holding.running:
+                _note_report(reports.setdefault(host_id, {}), report)
+        if done % AT_ONCE == 0:
+            yield
+    return contacts, reports
+
+
+def _note_report(known: _Reports, report: Reported) -> None:
+    key = report.service, report.reporter
+    if known.get(key, report).at <= report.at:
+        known[key] = report
+
+
+def _is_under_way(count: RunningCount) -> bool:
+    return bool(count.evidence.followers) and not count.has_news
 
 
 def _roots(state: CAState, _leadership: Leadership) -> object:
@@ -324,40 +350,12 @@ def _since_last_change(state: CAState, now: int) -> int | None:
     return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
 
 
-def _accounts(survey: Survey, holdings: Sequence[Holding]) -> set[Holder]:
-    """Return the accounts of the holders that a survey names, or that are not connected."""
-    named = {*survey.by_name, *((service, name) for service, names in survey.census.behind.items() for name in names)}
-    absent = [*survey.census.gone, *(holding for holding, _ in out_of_contact(holdings))]
-    listed = (holding for holding in holdings if (holding.service, holding.name) in named)
-    return {holding.holder.owner for holding in (*absent, *listed)}
-
-
-def _lasts(survey: Survey) -> float:
+def _lasts(survey: Survey, holders: int) -> float:
     timing, census = survey.timing, survey.census
     if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
-        return 0.0
+        return lasts_in_change(holders, timing)
     if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
         return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has
     if census.unknown or census.unlisted:
         return LASTS_IN_DOUBT
     return LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
-
-
-def _is_news(arrived: Receipt | Reported, kept: _Kept, state: CAState) -> bool:
-    """Return whether a receipt or report can add a finding, or end one."""
-    holder = read_holder(arrived.holder)
-    if holder.owner in kept.accounts or arrived.service in kept.survey.census.unknown:
-        return True
-    if isinstance(arrived, Reported):
-        is_refused = lacks_service(state, arrived.service, holder)
-        return is_refused or arrived.is_last or arrived.obstacle in FAILURES or kept.goal.lacking(arrived) is not None
-    if not (holder.host_id or holder in kept.others):  # it may never report, like `caserver cert`
-        return True
-    return state.active_root is None or arrived.root_id != state.active_root.id
-
-
-def _standing(state: CAState, owner: Holder) -> object:
-    """Select what an operator can change about a holder: its name, its services, and whether it exists."""
-    if owner.host_id and (host := state.acl.host(owner.host_id)) is not None:
-        return host.name, host.description, host.services, host.is_present
-    return owner.kind is Kind.TOKEN and owner.account in state.acl.tokens

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.server.holders.census import Census
+from caserver.server.holders.counting import count_holders
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.stored.login import Contact
 from caserver.server.state.views.contacts import CONTACTS_MAX, are_told_apart, has_joined_again, machines, with_contact
@@ -58,7 +59,7 @@ def test_only_the_same_machine_follows_a_host():
 def taken(hosts, *got):
     found = Census()
     receipts = [Receipt("web", at, root, 1, NOW, NOW + DAY, who, "", at, at) for at, (who, root) in enumerate(got)]
-    list(found.take(rotated_with(*hosts), receipts, heard=(), restored_at=0, now=NOW))
+    list(count_holders(found, rotated_with(*hosts), receipts, heard=(), restored_at=0, now=NOW))
     return list(found.behind.get("web", ())), found.doubt()
 
 

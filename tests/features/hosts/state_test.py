@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotFound
 from caserver.server.holders.census import Census
+from caserver.server.holders.counting import count_holders
 from caserver.server.holders.receipt import Receipt
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.codec import decode_state, encode_state
@@ -22,7 +23,7 @@ from tests.testkit.builders.states import DAY, NOW, applied
 def census(state, *holders, service="web"):
     found = Census()
     receipts = [Receipt(service, 1, A, 1, NOW, NOW + DAY, each, "", NOW, NOW) for each in holders]
-    list(found.take(state, receipts, heard=(), restored_at=0, now=NOW))
+    list(count_holders(found, state, receipts, heard=(), restored_at=0, now=NOW))
     return [list(each.get(service, ())) for each in (found.behind, found.deleted)]
 
 

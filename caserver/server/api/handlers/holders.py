@@ -123,7 +123,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
 def holders_of(node: NodeView, found: Survey) -> Holders:
     """Build the document."""
     state, evidence, timing = node.log.state, found.evidence, found.timing
-    waits = revocation_time(state, found.census, evidence, node.receipts.reissued(state), timing.now)
+    waits = revocation_time(state, found.census, evidence, found.reissued, timing.now)
     evidence = replace(evidence)  # the surveyor keeps its own
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)

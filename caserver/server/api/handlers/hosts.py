@@ -33,7 +33,7 @@ from caserver.server.state.views.contacts import is_shared, is_silent, silence_d
 
 LISTED = 15  # hosts in the status
 _ID_PART = 8  # characters from which a search looks into IDs; many of them contain a word like "db"
-_AT_ONCE = 2000  # hosts; a few milliseconds of work
+_AT_ONCE = 500  # hosts; a few milliseconds of work
 
 
 async def create_join_token(node: NodeView, call: Call) -> Reply:

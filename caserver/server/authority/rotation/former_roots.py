@@ -168,11 +168,14 @@ class FormerRoots:
     async def change(self, write: Write, request: RootRequest, *, has_waited: bool = False) -> Plan:
         """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible.
 
-        ``has_waited``: the caller has decided how long partners and readers of the bundle get, as a revocation does.
+        ``has_waited``: the caller has decided how long partners and readers of the bundle get, as a revocation does. It also
+        names the holders that stay behind itself.
         """
         if isinstance(request, ShortenChains) and not (request.dry_run or has_waited):
             await self._await_partners(request.root_id)
-        return await write.once(partial(self._change, request), repeated=_repeated, turn=self._tasks)
+        return await write.once(
+            partial(self._change, request, names_losses=not has_waited), repeated=_repeated, turn=self._tasks
+        )
 
     async def _await_partners(self, root_id: str) -> None:
         """Give partners the time to fetch a root that is only seconds old; RateLimited if that is too long for a request.
@@ -191,7 +194,7 @@ class FormerRoots:
             left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)
             await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
 
-    async def _change(self, request: RootRequest, attempt: Attempt) -> Plan:
+    async def _change(self, request: RootRequest, attempt: Attempt, *, names_losses: bool) -> Plan:
         state = attempt.state
         try:
             plan, command = _decide(state, request, attempt.caller.request_id, epoch_seconds(self._clock))
@@ -205,7 +208,7 @@ class FormerRoots:
             await keep_stranded(attempt, census, command.root_ids, command.at)
         if not request.dry_run and plan.effect is not Effect.NOTHING:
             plan = replace(plan, index=await _commit(attempt, request, command))
-        if isinstance(command, PruneRoots):
+        if isinstance(command, PruneRoots) and names_losses:
             census = census or await self._census(state)
             losses = _losses(state, census, command.root_ids, command.at)
             is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)

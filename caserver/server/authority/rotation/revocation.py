@@ -44,13 +44,15 @@ from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import keep_stranded, removal_step
 from caserver.server.authority.rotation.repetitions import as_repetition, expectation, is_repetition
+from caserver.server.authority.rotation.revocation_counts import Counts, occasion_of
 from caserver.server.authority.rotation.revocation_progress import Move
-from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
+from caserver.server.authority.rotation.revocation_reports import Look, Observer
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, OwnWrite, Write
-from caserver.server.holders.census import TakeCensus, pause_after
+from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.excusals import to_skip
 from caserver.server.holders.pods import PodLeaves
+from caserver.server.holders.records import Records
 from caserver.server.holders.reissue import urgent_window
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.ca import (
@@ -110,6 +112,7 @@ class Revocations:
         take: TakeStep,
         rotation: Rotation,
         census: TakeCensus,
+        records: Records,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         gate: Gate,
@@ -122,7 +125,8 @@ class Revocations:
         self._take = take
         self._rotation = rotation
         self._census = census
-        self._observer = Observer(log, census=census, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock)
+        counts = Counts(log, census=census, records=records, clock=clock)
+        self._observer = Observer(log, counts=counts, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock)
         self._gate = gate
         self._tokens = tokens
         self._guard = guard
@@ -165,9 +169,8 @@ class Revocations:
         return not self._fault
 
     def _pause(self) -> float:
-        holders = self._latest.holders if self._latest else 0
         pause = min(_PAUSE_SHARE * self._observer.waited(), _PAUSE_BLOCKED)
-        return max(_PAUSE_MIN, pause, pause_after(holders))
+        return max(_PAUSE_MIN, pause, self._latest.pause if self._latest else 0.0)
 
     async def read(self, _caller: Caller, request: ReadRevocation) -> RevocationReport:
         """Return how far the latest revocation is; NotFound if there was none."""
@@ -194,7 +197,7 @@ class Revocations:
     async def _recent_look(self) -> Look:
         look = self._kept_look()
         if look is None or self._clock.monotonic() - look.at > 2 * self._pause():
-            return await self._look(Revoke(None))
+            return await self._look(Revoke(None), is_read=True)
         return look
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
@@ -337,11 +340,12 @@ class Revocations:
                 break
         return replace(look.report, unknown=unknown)
 
-    async def _look(self, request: Revoke) -> Look:
+    async def _look(self, request: Revoke, *, is_read: bool = False) -> Look:
         """Judge the present state. A census takes time, and no step may rest on the evidence for other roots."""
-        look = await self._observer.look(self._log.state, force=request.force, delivered=request.delivered or ())
+        look_at = partial(self._observer.look, force=request.force, is_read=is_read)
+        look = await look_at(self._log.state, delivered=request.delivered or ())
         while look.occasion != occasion_of(self._log.state):
-            look = await self._observer.look(self._log.state, force=request.force)
+            look = await look_at(self._log.state)
         if self._guard.fault():
             self._observer.restart_settle_time()
         if not (request.force or request.delivered):

@@ -12,11 +12,12 @@ from enum import Enum, auto
 from math import ceil
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.common.holder_times import SETTLE
 from caserver.common.text.quoting import first_few
 from caserver.server.holders.census import Census
-from caserver.server.holders.evidence import Evidence, Timing, add_partners, weigh
+from caserver.server.holders.evidence import Evidence, Timing, add_partners
 from caserver.server.holders.identity import Holder, Kind
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
@@ -65,6 +66,11 @@ class Verdict(Struct, frozen=True):
         return bool(self.unknown) or not all(finding.is_skipped for finding in self.evidence.behind)
 
 
+def is_too_early(evidence: Evidence, *, force: bool) -> bool:
+    """Return whether holders that will report are enough to hold up the next step, whatever else is known."""
+    return bool(evidence.moving_reporters if force else evidence.awaited)
+
+
 def next_move(verdict: Verdict, course: Course | None, calm_for: float, *, force: bool) -> tuple[Move, list[Wait]]:
     """Choose the next step, and return it with the timers that still run.
 
@@ -91,11 +97,17 @@ def _settle_time(verdict: Verdict, course: Course) -> float:
 
 
 def judge(
-    state: CAState, census: Census, going: Sequence[RootID], timing: Timing, *, delivered: Collection[str]
+    state: CAState,
+    census: Census,
+    of_holders: Evidence,
+    going: Sequence[RootID],
+    timing: Timing,
+    *,
+    delivered: Collection[str],
 ) -> Verdict:
-    """Judge the holders while the roots in ``going`` leave the trust bundle, or after they have left."""
+    """Add partners and timers to the evidence, while the roots in ``going`` leave the trust bundle, or after they have left."""
     goal = Goal.without(state, going)
-    evidence = weigh(state, census, goal, timing, going=going)
+    evidence = replace(of_holders, undelivered=[])  # the caller keeps its own
     add_partners(evidence, state, goal, timing, delivered)
     is_withdrawn = goal.step is RevocationStep.WITHDRAW
     timers = [

@@ -17,9 +17,10 @@ from caserver.server.acl.gate import Gate
 from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
-from caserver.server.authority.rotation.revocation_progress import Move, Verdict, judge, next_move
-from caserver.server.holders.census import Census, TakeCensus
-from caserver.server.holders.evidence import Timing
+from caserver.server.authority.rotation.revocation_counts import Counts, occasion_of
+from caserver.server.authority.rotation.revocation_progress import Move, Verdict, is_too_early, judge, next_move
+from caserver.server.holders.census import Census
+from caserver.server.holders.evidence import Evidence, Timing
 from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.pods import OLD_ROOTS, PodLeaves
 from caserver.server.holders.reissue import urgent_window
@@ -31,20 +32,17 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import course_of, deliveries, is_held
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
+_RUNNING_SHARE = 0.1  # of the pause between two censuses; a look without one costs far less
+
 
 class Look(Struct, frozen=True):
-    """The result of one census."""
+    """The result of one look at the holders."""
 
     report: RevocationReport
     move: Move
-    holders: int  # that were counted
+    pause: float  # least seconds until the next one
     occasion: object  # ``occasion_of`` its state
     at: float  # monotonic
-
-
-def occasion_of(state: CAState) -> object:
-    """Select the parts of the state whose change outdates a look."""
-    return state.roots_index, state.revocation, state.dismissed
 
 
 class Observer:
@@ -54,7 +52,7 @@ class Observer:
         self,
         log: Log,
         *,
-        census: TakeCensus,
+        counts: Counts,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         gate: Gate,
@@ -62,7 +60,7 @@ class Observer:
     ) -> None:
         """``reissued`` is the number of leaves that a rotation replaces."""
         self._log = log
-        self._census = census
+        self._counts = counts
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._gate = gate
@@ -72,10 +70,13 @@ class Observer:
         self._calm_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
         self._leaves: tuple[object, int] = None, 0  # see ``_window``
 
-    async def look(self, state: CAState, *, force: bool = False, delivered: Sequence[str] = ()) -> Look:
+    async def look(
+        self, state: CAState, *, force: bool = False, delivered: Sequence[str] = (), is_read: bool = False
+    ) -> Look:
         """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until the end.
 
         ``state`` may be that of a plan. ``delivered`` are partners with the present bundle, beside the stored ones.
+        ``is_read``: no step will rest on this look.
         """
         now = epoch_seconds(self._clock)
         gone = plans.roots_to_go(state, now)
@@ -86,18 +87,31 @@ class Observer:
             return Look(report, Move.WAIT, 0, occasion_of(state), self._clock.monotonic())
 
         timing = Timing.of(state, now, self._window(state), waited=self.waited())
-        census = await self._census(state, always=True)
+
+        def suffices(evidence: Evidence) -> bool:
+            return is_read or has_ended or is_too_early(evidence, force=force)
+
+        counted, is_census = await self._counts.count(state, going, timing, suffices=suffices)
+        if has_ended:
+            self._counts.forget()
+        census = counted.census
         has_reports = takes_reports(state, self._log.leadership)
-        delivered = [*delivered, *deliveries(state, course_of(state))]
-        if has_ended or not has_reports:  # a server of an earlier release cannot pass on that a file was delivered
-            delivered = [partner.trust_domain for partner in partners_of(state)]
-        verdict = judge(state, census, going, timing, delivered=delivered)
-        move, waits = next_move(verdict, course_of(state), self._calm_for(state, verdict, force=force), force=force)
+        verdict = judge(
+            state,
+            census,
+            counted.count.evidence,
+            going,
+            timing,
+            delivered=_delivered(state, delivered, is_moot=has_ended or not has_reports),
+        )
+        calm_for = self._calm_for(state, verdict, force=force, may_start=is_census)
+        move, waits = next_move(verdict, course_of(state), calm_for, force=force)
         # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
         is_ahead = bool(plans.root_changes(state, gone))
         if is_ahead or has_ended:
-            move = Move.WAIT
             waits = []
+        if is_ahead or has_ended or not is_census:  # a running count may have missed a holder
+            move = Move.WAIT
 
         report = _with_holders(report, verdict, waits, now, has_reports=has_reports)
         report = replace(
@@ -105,7 +119,8 @@ class Observer:
             may_withdraw=has_ended or move is not Move.WAIT,
             details=report.details and _details(report.details, verdict, census, waits, is_ahead=is_ahead),
         )
-        return Look(report, move, len(census.holdings), occasion_of(state), self._clock.monotonic())
+        pause = counted.count.pause * (_RUNNING_SHARE if is_too_early(counted.count.evidence, force=False) else 1)
+        return Look(report, move, pause, occasion_of(state), self._clock.monotonic())
 
     def waited(self) -> float:
         """Return the seconds that holders have had for the present step under this leader."""
@@ -122,16 +137,17 @@ class Observer:
         """Forget since when no holder is awaited. With a wrong clock, a look may take live leaves for expired ones."""
         self._calm_since.clear()
 
-    def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool) -> float:
+    def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool, may_start: bool) -> float:
         """Return the seconds since a holder was last awaited.
 
-        Neither a plan nor an outdated look starts that time, nor the rare looks before the leader has a course.
+        Only a census starts that time. Neither that of a plan nor an outdated one does, nor the rare ones before the leader has
+        a course.
         """
         if course_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
             return 0.0
         now = self._clock.monotonic()
         ways = [is_forced for is_forced in (False, True) if not verdict.is_held_up(force=is_forced)]
-        self._calm_since = {is_forced: self._calm_since.get(is_forced, now) for is_forced in ways}
+        self._calm_since = {way: self._calm_since.get(way, now) for way in ways if may_start or way in self._calm_since}
         return now - self._calm_since.get(force, now)
 
     def _is_closed(self, state: CAState) -> bool:
@@ -170,6 +186,13 @@ class Observer:
             warnings.append(OLD_ROOTS)
         pod_seconds = pods.seconds if any(map(state.root, going)) else 0
         return replace(report, warnings=tuple(warnings), pod_seconds=pod_seconds, pod_advice=pods.lines())
+
+
+def _delivered(state: CAState, given: Sequence[str], *, is_moot: bool) -> list[str]:
+    """Return the partners that need no new file. A server of an earlier release cannot pass on that a file was delivered."""
+    if is_moot:
+        return [partner.trust_domain for partner in partners_of(state)]
+    return [*given, *deliveries(state, course_of(state))]
 
 
 def _identity(stolen: Stolen) -> Note:

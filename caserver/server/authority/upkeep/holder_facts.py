@@ -11,7 +11,7 @@ from contextlib import suppress
 from caserver.common.awaiting import first
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError
-from caserver.server.holders.census import TakeCensus, pause_after
+from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.excusals import Excused, excusals_of
 from caserver.server.holders.failures import failure_changes
 from caserver.server.holders.records import Records
@@ -106,7 +106,7 @@ class ExcusalKeeper(_Keeper):
             return
         state = self._log.state
         census = await self._census(state, always=True)
-        self._pause = max(_PAUSE, pause_after(len(census.holdings)))
+        self._pause = max(_PAUSE, census.pause)
         self._excused = Excused.of(state, census)
         if (excusal := self._excused.outdated).ids:
             await commit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from caserver.server.holders.census import Census
+from caserver.server.holders.counting import count_holders
 from caserver.server.holders.progress import Progress, progress
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
@@ -28,7 +29,7 @@ def found(state: CAState, now: int) -> Progress | None:
         receipts.append(
             Receipt(leaf.service, 1, batch.root_id, batch.index, batch.not_before, batch.not_after, "a", "", at, at)
         )
-    list(census.take(state, receipts, heard=(), restored_at=0, now=now))
+    list(count_holders(census, state, receipts, heard=(), restored_at=0, now=now))
     return progress(state, {each.service for each in receipts}, census, now, RENEW_WINDOW_MIN)
 
 

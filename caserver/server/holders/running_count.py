@@ -1,0 +1,176 @@
+"""Keeps the evidence of a census up to date as records arrive, so that a report costs the same in any fleet.
+
+A follower (``Evidence.followers``) that reports the goal or a failure is judged again, alone. Any other record that can change a
+finding is news, and ends the count; so does that failure. This misses what only time changes, and what other servers have not passed on yet. So the count may
+show progress and say "not yet", but only a census permits a step.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator
+
+from msgspec.structs import replace
+
+from caserver.common.long_work import Steps
+from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.census import Census
+from caserver.server.holders.deleted import lacks_service
+from caserver.server.holders.evidence import Evidence, Timing, weigh
+from caserver.server.holders.excusals import out_of_contact
+from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.holding import Holding
+from caserver.server.holders.identity import Holder, Kind, read_holder
+from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.records import Records
+from caserver.server.holders.reported import GRACE, Goal, Reported
+from caserver.server.state.stored.model import CAState
+
+_HOLDERS_PER_SECOND = 100  # that let a count last a second longer; a census of fewer holders costs almost nothing
+_LASTS_MAX = 60  # seconds
+_AT_ONCE = 300  # records; each step also copies the lists of the evidence
+
+_Process = tuple[str, str, str]  # service, holder and reporter
+
+
+def lasts_in_change(holders: int, timing: Timing) -> float:
+    """Return the seconds until the next census while holders follow a change. When their time is over, they become silent."""
+    left = timing.window + GRACE - timing.waited
+    return min(holders // _HOLDERS_PER_SECOND, _LASTS_MAX, left if left > 0 else _LASTS_MAX)
+
+
+class RunningCount:
+    """One census, and the reports since then. Times are monotonic."""
+
+    def __init__(
+        self,
+        state: CAState,
+        census: Census,
+        evidence: Evidence,
+        goal: Goal,
+        timing: Timing,
+        *,
+        going: Collection[str] = (),
+        now: float,
+        lasts: float,
+    ) -> None:
+        """The arguments are those of ``weigh``, and its result. ``census`` is updated in place.
+
+        Without news, the count ``lasts`` so many seconds.
+        """
+        self.evidence = evidence
+        self.has_news = False
+        self.goal = goal
+        self.pause = census.pause
+        self._census = replace(census, holdings=[])  # they would stay in memory; the dictionaries are shared
+        self._timing = timing
+        self._going = going
+        self._number = census.number
+        self._unread = deque[Receipt | Reported]()
+        self._earliest = now + int(self.pause)
+        self._until = max(self._earliest, now + min(lasts, census.presence_lasts))
+        self._acl_index = state.acl.index
+        self._edits = state.edits
+        self._followers = {_process(holding.reports[0]): (holding, finding) for holding, finding in evidence.followers}
+        self._accounts = {account: _standing(state, account) for account in _accounts(census, evidence)}
+        self._others = {holding.holder for holding in census.holdings if not holding.host_id}
+
+    def holds(self, now: float) -> bool:
+        """Return whether the next census can wait, as far as ``following`` has seen."""
+        return now < (self._earliest if self.has_news else self._until)
+
+    def following(self, state: CAState, records: Records) -> Steps[None]:
+        """Take the records that have arrived. The goal must still be the same."""
+        self._unread += records.after(self._number)
+        contacts = records.contacts_after(self._number)
+        self._number = records.number
+        self.has_news = self.has_news or self._changes_presence(contacts) or self._is_edited(state)
+        while self._unread:
+            self._take(state, [self._unread.popleft() for _ in range(min(len(self._unread), _AT_ONCE))])
+            yield
+
+    def _take(self, state: CAState, arrived: Iterable[Receipt | Reported]) -> None:
+        changed = list[Holding]()
+        ended = list[FullFinding]()
+        for record in arrived:
+            if not (isinstance(record, Reported) and _process(record) in self._followers):
+                self.has_news = self.has_news or self._is_news(state, record)
+                continue
+            self.has_news = self.has_news or _is_trouble(state, record)
+            has_moved = self.goal.lacking(record) is None
+            if (has_moved or record.obstacle in FAILURES) and not _has_ended(record):
+                holding, finding = self._followers.pop(_process(record))
+                process = replace(holding.processes[0], report=record)
+                changed.append(replace(holding, reports=(record,), processes=(process,), last_contact=record.seen_at))
+                ended.append(finding)
+                if has_moved:
+                    self._census.note_move(holding, record.moved_at)
+        if changed:
+            timing = replace(
+                self._timing, now=max(holding.last_contact for holding in changed)
+            )  # old obstacles do not count
+            anew = weigh(state, Census(holdings=changed), self.goal, timing, going=self._going)
+            self.evidence = self.evidence.revised(ended, anew)
+
+    def _is_news(self, state: CAState, record: Receipt | Reported) -> bool:
+        """Return whether a receipt or report can add a finding, or end one."""
+        holder = read_holder(record.holder)
+        if holder.owner in self._accounts or record.service in self._census.unknown:
+            return True
+        if isinstance(record, Reported):
+            return _is_trouble(state, record) or self.goal.lacking(record) is not None
+        if not (holder.host_id or holder in self._others):  # it may never report, like `caserver cert`
+            return True
+        return state.active_root is None or record.root_id != state.active_root.id
+
+    def _changes_presence(self, contacts: Iterable[Attendance]) -> bool:
+        """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
+        for record in contacts:
+            holder = read_holder(record.holder)
+            if record.left_at or holder.owner in self._accounts:
+                return True
+            if holder.host_id:
+                self._census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
+        return False
+
+    def _is_edited(self, state: CAState) -> bool:
+        """Return whether an operator may have changed or deleted a holder that has a finding. Logins are no edits."""
+        standings = self._accounts.items() if state.acl.index != self._acl_index else ()
+        self._acl_index = state.acl.index
+        if self._followers and state.edits is not self._edits:
+            return True
+        return any(_standing(state, account) != standing for account, standing in standings)
+
+
+def _process(report: Reported) -> _Process:
+    return report.service, report.holder, report.reporter
+
+
+def _has_ended(report: Reported) -> bool:
+    return report.is_last or report.is_void
+
+
+def _is_trouble(state: CAState, report: Reported) -> bool:
+    is_refused = lacks_service(state, report.service, read_holder(report.holder))
+    return is_refused or _has_ended(report) or report.obstacle in FAILURES
+
+
+def _accounts(census: Census, evidence: Evidence) -> Iterator[Holder]:
+    """Yield the accounts of the holders that are not connected, or that have a finding and are no followers."""
+    followers = {id(holding) for holding, _ in evidence.followers}
+    named = {(finding.service, finding.holder) for finding in evidence.findings}
+    for holding in census.holdings:
+        is_named = (holding.service, holding.name) in named or holding.name in census.behind.get(holding.service, ())
+        if is_named and id(holding) not in followers:
+            yield holding.holder.owner
+    yield from (holding.holder.owner for holding in census.gone)
+    yield from (holding.holder.owner for holding, _ in out_of_contact(census.holdings))
+
+
+def _standing(state: CAState, owner: Holder) -> object:
+    """Select what an operator can change about a holder: its name, its services, and whether it exists."""
+    if owner.host_id and (host := state.acl.host(owner.host_id)) is not None:
+        return host.name, host.description, host.services, host.is_present
+    return owner.kind is Kind.TOKEN and owner.account in state.acl.tokens
