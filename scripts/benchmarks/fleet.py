@@ -5,19 +5,22 @@ and the same number of processes for their hosts, so that they can be compared. 
 join token, token and service. It logs in, reconnects and reports like an agent with `exec` and `check`. The run fails if a
 host gets no leaf; a sample of the leaves is verified. The key exchange of TLS uses P-256, whatever this machine prefers.
 
-With --former, release 0.3.0 runs in alternation, with its own hosts and command, and with the best settings of its manual.
+With --former, release 0.4.0 runs in alternation, with its own hosts and commands, and with the same settings.
 The last table then has each ratio beside its target. The cost of a host is what it adds to servers without hosts. At rest,
 that is so little that it needs thousands of hosts and a quiet machine.
 
 A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once) or renew together
 (--window 0), the simulated hosts may be too slow for their own timeouts; the output says so. --one-core makes the servers
-the slower side.
+the slower side. --slow-leader starves only the leader, and only during the revocation; the hosts should keep their connections.
 
-A revocation lasts until the command has ended and each host has the trust bundle without the old roots.
+A revocation lasts until the command has ended and each host has the trust bundle without the old roots. Afterwards, an
+operator watches the resting fleet at the leader: with `status`, the requests of the page, and scrapes. Meanwhile a client sends
+one trivial request after the other, and its longest wait shows for how long the leader's event loop was held.
 
-"cpu" is the processor time of all servers, "hosts cpu" that of the simulated hosts on the same machine, and "MB" the peak
-memory of the largest server. "KB" is the traffic of the hosts, with the headers of IP and TCP. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds
-shows the growth of the cost only if the processor limits both sizes.
+"cpu" is the processor time of all servers, "leader" that of the leader's main thread, and "hosts cpu" that of the simulated
+hosts on the same machine. "MB" is the peak memory of the largest server. "KB" is the traffic of the hosts, with the headers of
+IP and TCP. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds shows the growth of the
+cost only if the processor limits both sizes.
 """
 
 from __future__ import annotations
@@ -47,6 +50,7 @@ from scripts.benchmarks.commit import processor_seconds, with_children
 from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, join_tokens, releases, revoke, servers, stolen_host
 from scripts.benchmarks.fleet_connection import Address
 from scripts.benchmarks.fleet_host import Host
+from scripts.benchmarks.fleet_leader import longest_holds, main_thread_seconds, starved
 from scripts.benchmarks.fleet_servers import Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
@@ -57,7 +61,7 @@ SAMPLE = 50  # leaves of each process and phase
 STALL_MAX = 300.0  # seconds in which no host of a process gets its leaf
 CORES = sorted(os.sched_getaffinity(0))
 _TICK = 0.01  # seconds; the least processor time that can be measured
-Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.3.0, --at-once
+Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.4.0, --at-once
 _SETTLING = 2.0  # seconds from the last leaf of the cold start to the rest
 
 
@@ -67,6 +71,7 @@ class Phase:
 
     seconds: float
     cpu: float
+    leader_cpu: float
     hosts_cpu: float
     megabytes: float
     counts: Counter[str]
@@ -150,6 +155,7 @@ class Fleet:
     def measure(self, begin: Callable[[], object], *, new_leaves: bool, starts_hosts: bool = False) -> Phase:
         """Call ``begin``, and wait until each host has a new leaf of the active root, if it needs one."""
         began, cpu, hosts_cpu = time.monotonic(), processor_seconds(self._servers), processor_seconds(self._pids)
+        leader_cpu = main_thread_seconds(self._leader)
         for pipe in self._pipes:
             pipe.send(starts_hosts)
         begin()
@@ -163,8 +169,9 @@ class Fleet:
             counts += report[1]
             failures += report[2]
         cpu, hosts_cpu = processor_seconds(self._servers) - cpu, processor_seconds(self._pids) - hosts_cpu
+        leader_cpu = main_thread_seconds(self._leader) - leader_cpu
         megabytes = max(sum(map(peak, with_children([each]))) for each in self._servers)
-        phase = Phase(time.monotonic() - began, cpu, hosts_cpu, megabytes, counts, failures)
+        phase = Phase(time.monotonic() - began, cpu, leader_cpu, hosts_cpu, megabytes, counts, failures)
         active = {
             each["RootCert"] for each in self._leader.get(ROOTS, token=MANAGEMENT).json()["Roots"] if each["Active"]
         }
@@ -189,15 +196,15 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
     print(f"\n{release.name.capitalize()}, {hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
     counted = ("requests", "handshakes", "logins", "reports")
     print(
-        f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'hosts cpu s':>13}{'MB':>6}{'KB':>9}"
+        f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'leader s':>10}{'hosts cpu s':>13}{'MB':>6}{'KB':>9}"
         + "".join(f"{each:>12}" for each in counted)
     )
 
     def show(name: str, phase: Phase, window: float = 0.0) -> None:
         phases[name] = phase
         print(
-            f"{name:<12}{phase.seconds:>9.1f}{phase.cpu:>8.2f}{phase.cpu / phase.seconds:>7.2f}{phase.hosts_cpu:>13.1f}"
-            f"{phase.megabytes:>6.0f}{phase.counts['bytes'] // 1000:>9,}"
+            f"{name:<12}{phase.seconds:>9.1f}{phase.cpu:>8.2f}{phase.cpu / phase.seconds:>7.2f}"
+            f"{phase.leader_cpu:>10.2f}{phase.hosts_cpu:>13.1f}{phase.megabytes:>6.0f}{phase.counts['bytes'] // 1000:>9,}"
             + "".join(f"{phase.counts[each]:>12,}" for each in counted),
             flush=True,
         )
@@ -238,8 +245,12 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
         rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
         show("rotation", rotated, window)
         time.sleep(min(PAUSE, options.seconds))  # the last run of a command must not delay the next one
-        show("revocation", fleet.measure(partial(revoke, release, leader, stolen_host(leader)), new_leaves=True))
+        revoking = partial(revoke, release, leader, stolen_host(leader))
+        with starved(leader, options.slow_leader):
+            show("revocation", fleet.measure(revoking, new_leaves=True))
         print(f"    {phases['revocation'].seconds / rotated.seconds:.2f} times the rotation")
+        holds = ", ".join(f"{name} {1000 * seconds:.0f} ms" for name, seconds in longest_holds(release, leader).items())
+        print(f"Longest hold of the leader's loop: {holds}; target: at most 100 ms")
     return phases
 
 
@@ -253,10 +264,12 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--hosts", type=int, nargs="+", default=[1000, 10_000], metavar="N", help="default 1000 10000")
     parser.add_argument("--at-once", type=int, default=100, metavar="N", help="hosts that start together (default 100)")
     parser.add_argument("--rounds", type=int, default=1, metavar="N", help="measure the sizes in turn N times")
-    parser.add_argument("--former", action="store_true", help="compare with release 0.3.0, in alternation")
+    parser.add_argument("--former", action="store_true", help=f"compare with release {FORMER_NAME}, in alternation")
     parser.add_argument("--cold-only", action="store_true", help="measure only the cold start")
     parser.add_argument("--idle-only", action="store_true", help="end before the rotation")
     parser.add_argument("--one-core", action="store_true", help="give the three servers one core, the hosts the others")
+    usage = "let the leader run only for this share of the revocation, such as 0.1"
+    parser.add_argument("--slow-leader", type=float, default=1.0, metavar="SHARE", help=usage)
     usage = "renew within this many seconds after the rotation; by default the servers decide"
     parser.add_argument("--window", type=float, default=float("inf"), help=usage)
     usage = "change csr_max_per_second or a key of limits; repeatable"
@@ -264,7 +277,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> None:
-    """Measure each size, and print how the mean cost grows, and how it compares with release 0.3.0."""
+    """Measure each size, and print how the mean cost grows, and how it compares with the former release."""
     runs: dict[tuple[bool, int], list[Run]] = {}  # by ``is_former`` and size
     try:
         with releases(with_former=options.former, changed=dict(options.set)) as compared:
@@ -299,14 +312,19 @@ def costs(run: Run, hosts: int) -> Iterator[tuple[str, float, str]]:
     """Return the figures by which releases are compared, each with its name and target."""
     yield "cold start: ms of processor time for a host", 1000 * run["cold start"].cpu / hosts, ""
     if "at rest" in run:
-        cores, rest = run["no hosts"].cpu / run["no hosts"].seconds, run["at rest"]
-        added = {name: 1000 * (each.cpu - cores * each.seconds) / hosts for name, each in run.items()}
+        empty, rest = run["no hosts"], run["at rest"]
+        added = {
+            name: 1000 * (each.cpu - empty.cpu / empty.seconds * each.seconds) / hosts for name, each in run.items()
+        }
         minutes = rest.seconds / 60
-        yield "idle host: ms of processor time in a minute", added["at rest"] / minutes, "ratio at most 0.25"
-        yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes, "at most 1,000"
+        yield "idle host: ms of processor time in a minute", added["at rest"] / minutes, "at most 1.1"
+        yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes, "at most 1.1"
     if "rotation" in run:
-        yield "rotation: ms of processor time for a host", added["rotation"], "ratio at most 0.7"
-        yield "rotation: new connections", run["rotation"].counts["handshakes"], "0"
-        yield "revocation: ms of processor time for a host", added["revocation"], ""
-        yield "revocation: seconds", run["revocation"].seconds, "ratio at most 0.7, with 10,000 hosts"
-    yield "most memory of a server: MB", max(each.megabytes for each in run.values()), "ratio at most 1.2"
+        revocation = run["revocation"]
+        yield "rotation: ms of processor time for a host", added["rotation"], ""
+        yield "revocation: ms of processor time for a host", added["revocation"], "at most 0.8"
+        yield "revocation: the same for the leader's main thread", 1000 * revocation.leader_cpu / hosts, "at most 0.7"
+        yield "revocation: bytes for a host", revocation.counts["bytes"] / hosts, "at most 0.7"
+        yield "revocation: new connections", revocation.counts["handshakes"], ""
+        yield "revocation: seconds", revocation.seconds, "at most 0.8, with 10,000 hosts"
+    yield "most memory of a server: MB", max(each.megabytes for each in run.values()), "at most 1.1"

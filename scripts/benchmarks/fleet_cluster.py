@@ -1,4 +1,4 @@
-"""The servers of a fleet, of this release or of release 0.3.0, and the commands of their operator."""
+"""The servers of a fleet, of this release or of the former one, and the commands of their operator."""
 
 from __future__ import annotations
 
@@ -27,10 +27,8 @@ from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes import other_releases
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
 
-FORMER, FORMER_NAME = "f4e6f40e", "0.3.0"
-# The settings that its manual gives for 10,000 services.
-_FORMER_SETTINGS = {"csr_max_per_second": 350, "http_max_blocked_queries": 12000, "leaf_cache_max": 20000}
-_FORMER_SETTINGS |= {"http_unauthenticated_per_second": 500}
+FORMER_NAME = other_releases.FORMER_VERSION
+_LIMITS = "http_max_blocked_queries", "leaf_cache_max", "http_unauthenticated_per_second"
 _SIGNING_DEFAULT = 50
 COMMAND_MAX = 900.0  # seconds
 
@@ -45,7 +43,7 @@ class Release:
 
     @property
     def is_former(self) -> bool:
-        """Whether it is release 0.3.0."""
+        """Whether it is the former release."""
         return self.name == FORMER_NAME
 
     def run(self, *arguments: str, at: Node | None = None) -> str:
@@ -61,18 +59,19 @@ class Release:
 
 @contextmanager
 def releases(*, with_former: bool, changed: Mapping[str, int]) -> Iterator[list[Release]]:
-    """Return this release with the limits of ``caserver init``, and on request release 0.3.0 with its best settings."""
+    """Return this release, and on request the former one. Both have the limits of ``caserver init``."""
     with tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory:
         Release("", {}, {}).run("init", f"-out={directory}/init", "a=127.0.0.1")
         file = Path(directory, "init/a/agent.hcl")
         limits = AgentConfig.load([str(file)], flags={}, environ={}, hostname="a").limits
         signing = re.search(r"csr_max_per_second\s*=\s*(\d+)", file.read_text())
         settings = {"csr_max_per_second": int(signing[1]) if signing else _SIGNING_DEFAULT}
-        settings |= {name: getattr(limits, name) for name in _FORMER_SETTINGS if name not in settings}
-        found = [Release("this release", {}, {**settings, **changed})]
+        settings |= {name: getattr(limits, name) for name in _LIMITS}
+        settings |= changed
+        found = [Release("this release", {}, settings)]
         if with_former:
-            variables = other_releases.installed(FORMER, Path(directory))
-            found.append(Release(FORMER_NAME, variables, {**_FORMER_SETTINGS, **changed}))
+            variables = other_releases.installed(other_releases.FORMER, Path(directory))
+            found.append(Release(FORMER_NAME, variables, settings))
         yield found
 
 

@@ -18,7 +18,6 @@ from functools import partial
 from http import HTTPStatus
 from typing import TypeVar
 
-from caserver.client.connection import _PROBES
 from caserver.server.raft.mailbox import settle
 from scripts.benchmarks.wrk import Failed
 
@@ -109,14 +108,11 @@ class Connection:
         self._sockets.open.discard(self)
         self.socket.close()
 
-    async def open(self, tls: ssl.SSLContext, source: str, seconds: float, *, probes: bool) -> None:
-        """Connect from the address ``source``, and shake hands; each may take ``seconds``. ``probes`` are those of TCP."""
+    async def open(self, tls: ssl.SSLContext, source: str, seconds: float) -> None:
+        """Connect from the address ``source``, and shake hands; each may take ``seconds``."""
         self._deadline = time.monotonic() + seconds
         self.socket.setblocking(False)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, probes)
-        for option, value in _PROBES.items() if probes else ():
-            self.socket.setsockopt(socket.IPPROTO_TCP, option, value)
         self.socket.bind((source, 0))
         self.socket.connect_ex(self.at)
         self._sockets.add(self.socket)

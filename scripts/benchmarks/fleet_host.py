@@ -1,7 +1,8 @@
 """A simulated workload agent with one service, a command that reloads it and a check, light enough for thousands in a process.
 
 It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
-``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate.
+``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate. It reports
+no failed order, although an agent of release 0.4.0 would do that after each refusal.
 
 After its first leaf, it behaves as if it had run for days: its next login and the age of its connection have random
 phases. So a short rest measures the steady state.
@@ -112,6 +113,7 @@ class Host:
         if not shared.is_former:
             self._ca.presence = {effect_report.REPORTER: self._reporter}
         self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._has_reported = asyncio.Event()
         self._body, self._active, self._reports = b"", "", ""
         self._leaf: _Leaf | None = None
         # Monotonic times of the next calls.
@@ -161,8 +163,7 @@ class Host:
         self._plan_login(_entropy.uniform(0, LOGIN_EVERY))
 
     def _plan_login(self, seconds: float) -> None:
-        at = time.monotonic() + seconds
-        self._login_at = at if self._shared.is_former else login.on_beat(at, _clock)
+        self._login_at = login.on_beat(time.monotonic() + seconds, _clock)
 
     async def _prove(self, ca: Servers, at: int, join_token: str = "") -> None:
         """Get a token. A proof whose answer came too late is used, and its refusal names the time for the next one."""
@@ -218,13 +219,14 @@ class Host:
             self._has_news.set()
 
     async def _rest(self, *, has_changed: bool) -> None:
-        if not has_changed:
-            await asyncio.sleep(feed._PAUSES * feed._PAUSE)
-            return
-        for _ in range(feed._PAUSES):
-            await asyncio.sleep(feed._PAUSE)
-            if self._shared.is_former or self._ca.waits.until_call(time.monotonic()) > feed._PAUSE:
+        """Rest like ``Feed._rest``. The long rest ends by an event, which costs this process less than a look after each pause."""
+        for _ in range(feed._PAUSES if has_changed else 1):
+            await asyncio.sleep(feed._PAUSE * (1 if has_changed else feed._PAUSES))
+            if self._ca.waits.until_call(time.monotonic()) > feed._PAUSE:
                 return
+        if not self._shared.is_former and self._order_at > time.monotonic():
+            self._has_reported.clear()
+            await _wait(self._has_reported, time.monotonic() + (feed._PAUSES_FOR_REPORT - feed._PAUSES) * feed._PAUSE)
 
     async def _renew(self) -> None:
         plan = Service()
@@ -275,6 +277,7 @@ class Host:
             if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
                 reported = loaded, await self._report(loaded, reported[1] if reported else "")
             self._report_at = inf
+            self._has_reported.set()
             if leaf is not counted and (self._orders or is_last):
                 counted = leaf
                 received.put_nowait((leaf.pem, public_key_der(leaf.key.public_key())))
@@ -286,10 +289,11 @@ class Host:
         The result is empty if that server may lack the list of services.
         """
         expires_at = int(x509.load_pem_x509_certificate(files.leaf.pem.encode()).not_valid_after_utc.timestamp())
+        is_former = self._shared.is_former
         service = effect_report.ServiceReport(
-            self.service, expires_at, files.roots, files.path, confirmed=True, verified=True
+            self.service, expires_at, files.roots, files.path, confirmed=True, verified=not is_former
         )
-        configured = None if informed == self._reports else (self.service,)
+        configured = None if informed == self._reports or is_former else (self.service,)
         report = effect_report.Report(self._reporter, (service,), run=self._reporter, configured=configured)
         body = msgspec.json.encode(report)
         backoff = Backoff(*reports._RETRY, _entropy)
@@ -303,7 +307,7 @@ class Host:
             else:
                 self._shared.counts["reports"] += 1
                 header = answer[0].get(_REPORTS, "")
-                return header if configured or header == informed else ""
+                return header if configured or is_former or header == informed else ""
 
 
 def _wanted_time(refusal: Refused) -> int | None:

@@ -1,6 +1,6 @@
 """The calls of a simulated host, with the requests, connections, timeouts and retries of ``client/servers.py``.
 
-With ``Shared.is_former``, they are those of release 0.3.0: polls, and a second connection for each order and login.
+With ``Shared.is_former``, they are those of release 0.4.0, whose hosts all have the same order of servers.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from urllib.parse import urlencode
 
 from caserver.client import authorities, servers, waits
 from caserver.client.client import CONNECT_TIMEOUT
+from caserver.client.server_order import own_order
 from caserver.common.net import signs_of_life
 from scripts.benchmarks.fleet_connection import Address, Answer, Connection, Refused, Sockets
 from scripts.benchmarks.targets import ROOTS
@@ -26,7 +27,6 @@ from scripts.benchmarks.targets import ROOTS
 
 INDEX = "x-consul-index"
 _COUNTED_BY = 74  # characters of a failure; the rest may name the host
-_POLL = waits.Wait(waits.WAIT, waits.WAIT, "", waits.WAIT + waits.LATE)
 
 
 @dataclass(slots=True)
@@ -65,8 +65,9 @@ class Servers:
 
     def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
         self._shared, self._source, self._follows = shared, source, follows
-        self._turn = deque(shared.servers)  # the current one is first
-        self._turn.rotate(start % len(self._turn))
+        by_name = {str(address): address for address in shared.servers}
+        order = own_order([*by_name], start % len(by_name) if shared.is_former else start)
+        self._turn = deque(by_name[name] for name in order)  # the current one is first
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
         self._kept: Connection | None = None
         self._calling: dict[Connection, Address | None] = {}  # with the server whose failure ends the call
@@ -76,7 +77,7 @@ class Servers:
 
     @property
     def _limits(self) -> waits.Limits:
-        return waits.USUAL if self._shared.is_former else self.waits.limits(time.monotonic())
+        return self.waits.limits(time.monotonic())
 
     def keep(self, connection: Connection | None = None) -> None:
         """Keep this connection for the next call, and close the former one."""
@@ -107,7 +108,7 @@ class Servers:
         self._is_idle.clear()
         try:
             if not isinstance(connection.socket, ssl.SSLSocket):
-                await connection.open(shared.tls, self._source, CONNECT_TIMEOUT, probes=shared.is_former)
+                await connection.open(shared.tls, self._source, CONNECT_TIMEOUT)
                 shared.counts["handshakes"] += 1
             shared.counts["requests"] += 1
             shared.counts["unauthenticated"] += not token and "wait=" in path  # others only if they got their turn
@@ -119,7 +120,7 @@ class Servers:
             refused = exc if isinstance(exc, Refused) else Refused(problem)
             shared.failures[str(refused)[:_COUNTED_BY]] += 1
             refused.signs = connection.signs
-            is_done = refused.status == HTTPStatus.TOO_MANY_REQUESTS and not shared.is_former
+            is_done = refused.status == HTTPStatus.TOO_MANY_REQUESTS
             raise refused from None
         finally:
             del self._calling[connection]
@@ -170,13 +171,13 @@ class Servers:
         """Send a blocking query after an answer with these headers. If the server fails, return the roots of any other."""
         await self._await_connection(self._limits.busy)
         if self._is_checked:
-            at, began, is_former = self._turn[0], time.monotonic(), self._shared.is_former
-            wait = _POLL if is_former else self.waits.plan(began, last.get(signs_of_life.DIGEST.lower(), ""))
-            if not is_former and at in self._calling.values():
+            at, began = self._turn[0], time.monotonic()
+            wait = self.waits.plan(began, last.get(signs_of_life.DIGEST.lower(), ""))
+            if at in self._calling.values():
                 wait = self.waits.probe(began)
             parameters = {"index": last[INDEX], "servers": self._list_index, **wait.parameters, **self.presence}
             query = urlencode(sorted(parameters.items()))
-            self._query_ends_at = inf if is_former else began + wait.seconds
+            self._query_ends_at = began + wait.seconds
             try:
                 return await self._send(at, "GET", f"{ROOTS}?{query}", wait.timeout, token=self.token)
             except Refused as exc:

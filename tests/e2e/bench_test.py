@@ -68,14 +68,15 @@ def test_a_rotation_reaches_every_waiting_client() -> None:
 
 
 def test_every_host_of_a_fleet_gets_its_leaves_with_this_release_and_the_former_one() -> None:
-    printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0", "--former")
+    printed = bench("fleet", "--hosts", "5", "--seconds=1", "--window=0", "--former", "--slow-leader=0.5")
 
     phases = [line[:12].strip() for line in printed.partition("Means of")[0].splitlines() if line[:1].islower()]
     assert phases == ["no hosts", "cold start", "at rest", "rotation", "revocation"] * 2
     ours, theirs = (line.split() for line in printed.splitlines() if line.startswith("rotation  "))
-    assert (ours[-1], theirs[-1]) == ("5", "0")  # reports
-    assert "0.3.0, 5 hosts; csr_max_per_second = 350" in printed
-    assert printed.splitlines()[-1].endswith("ratio at most 1.2")
+    assert (ours[-1], theirs[-1]) == ("5", "5")  # reports
+    assert "0.4.0, 5 hosts; csr_max_per_second = 300" in printed
+    assert printed.count("Longest hold of the leader's loop: status ") == 2
+    assert printed.splitlines()[-1].endswith("at most 1.1")
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
