@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import log10
 from xml.sax.saxutils import escape
 
-from scripts.benchmarks.results import Curve, Report, Row
+from scripts.benchmarks.results import CFSSL, OPENBAO_DURABLE, OPENBAO_NO_STORE, Curve, Report, Row
 
 WIDTH, COLUMNS, MARGIN = 880, 3, 24
 PANEL = (WIDTH - MARGIN) // COLUMNS  # width including the gap to the next one
@@ -14,16 +14,24 @@ HEAD, PANEL_HEIGHT, FOOT = 74, 176, 34
 BAR_MAX, BASE = 100, 146  # height of the highest bar; distance of the axis from the top of the panel
 FONTS = "system-ui, -apple-system, 'Segoe UI', 'DejaVu Sans', sans-serif"
 THOUSAND, MANY, MILLION = 1000, 10_000, 1_000_000
+LETTER = 7  # width of a character of the legend, in the widest of the fonts
 LEAST = 0.1  # lowest cost that a curve shows
 
 COLOURS = {  # on a light and on a dark page
     "caserver": ("#0969da", "#4493f8"),
     "package": ("#54aeff", "#1f6feb"),
     "names": ("#8250df", "#ab7df8"),
+    "SoftHSM": ("#1a7f37", "#3fb950"),
     "Consul": ("#e07bb3", "#a8487f"),
-    "OpenBao": ("#e39a5f", "#a85a22"),
-    "CFSSL": ("#a3abb4", "#6b737c"),
+    OPENBAO_DURABLE: ("#bc4c00", "#f0883e"),
+    OPENBAO_NO_STORE: ("#f2bf94", "#8a4b1e"),
+    CFSSL: ("#a3abb4", "#6b737c"),
 }
+
+
+def class_of(target: str) -> str:
+    """Return the CSS class with the colour of a target."""
+    return target.replace(" ", "-")
 
 
 def short(rate: float) -> str:
@@ -54,7 +62,7 @@ def panel(x: int, y: int, title: str, rows: Sequence[Row]) -> Iterator[str]:
             height = max(1.0, row.rate / highest * BAR_MAX)
             start, top = left + width * place, y + BASE - height
             bar = f'x="{start + 1:.1f}" y="{top:.1f}" width="{width - 2:.1f}" height="{height:.1f}"'
-            yield f'<rect class="{row.target}" {bar}/>'
+            yield f'<rect class="{class_of(row.target)}" {bar}/>'
             yield text(start + width / 2, top - 4, short(row.rate), "number", "middle")
         yield text(x + room * (number + 0.5), y + BASE + 15, str(connections), "small", "middle")
     yield f'<path class="axis" d="M{x} {y + BASE}.5 h{PANEL - MARGIN}"/>'
@@ -82,7 +90,8 @@ def curve_panel(x: int, y: int, curve: Curve) -> Iterator[str]:
 def style() -> str:
     """Return the colours for light and dark pages."""
     light, dark = (
-        "".join(f".{name} {{ fill: {colours[mode]} }} " for name, colours in COLOURS.items()) for mode in (0, 1)
+        "".join(f".{class_of(name)} {{ fill: {colours[mode]} }} " for name, colours in COLOURS.items())
+        for mode in (0, 1)
     )
     return (
         "<style>.page { fill: #ffffff; stroke: #d0d7de } text { fill: #1f2328 } .axis { stroke: #59636e } "
@@ -114,24 +123,32 @@ def corner(number: int) -> tuple[int, int]:
     return MARGIN + PANEL * column, HEAD + PANEL_HEIGHT * row
 
 
+def legend(versions: Mapping[str, str]) -> Iterator[str]:
+    """Draw the colour, name and version of each target. Those that the first line cannot hold go to a second one."""
+    x = MARGIN
+    y = 44
+    for name, version in versions.items():
+        label = f"{name} {version}"
+        width = 18 + LETTER * len(label)
+        if x + width > WIDTH - MARGIN:
+            x = MARGIN
+            y += 16
+        yield f'<rect class="{class_of(name)}" x="{x}" y="{y}" width="12" height="12"/>'
+        yield text(x + 18, y + 10, label)
+        x += width + 18
+
+
 def draw(report: Report, works: Mapping[str, str]) -> str:
     """Return the chart of a comparison."""
     panels = [
         (title, rows) for work, title in works.items() if (rows := [row for row in report.rows if row.work == work])
     ]
-    parts = []
-    for number, (name, version) in enumerate(report.versions.items()):
-        x = MARGIN + 130 * number
-        parts += [
-            f'<rect class="{name}" x="{x}" y="44" width="12" height="12"/>',
-            text(x + 18, 54, f"{name} {version}"),
-        ]
+    parts = [*legend(report.versions)]
     for number, (title, rows) in enumerate(panels):
         parts += panel(*corner(number), title, rows)
     about = f"{report.date[:10]}, {report.cores} cores, medians over {report.rounds} x {report.seconds} s."
     about += " Signing limit off."
-    if "Consul" in report.versions:
-        about += " caserver and Consul: three servers each."
+    about += " No-store: one server. All others: three servers."
     return page("Requests per second, by number of connections", len(panels), parts, about)
 
 

@@ -1,10 +1,13 @@
 """caserver beside Consul, OpenBao and CFSSL, as far as they are installed.
 
-Three durable caserver servers with ACLs and audit trails; three Consul servers; one server of the others. The requests come
-from 500 clients in turn, each with its own token, service and CSR, and each request has another X-Request-Id.
+Three durable caserver servers with ACLs and audit trails, and three Consul servers. "OpenBao durable" makes the promise of
+caserver: three voters store each certificate before the answer. "OpenBao no-store" and "CFSSL no-store" are one server that
+stores no certificate. The requests come from 500 clients in turn, each with its own token, service and CSR, and each request
+has another X-Request-Id.
 
-Rounds alternate the order of the targets. The table shows medians, and the ratio of caserver to each peer within a round
-(lowest to highest). "cpu us" is the processor time of all servers of a target for one request.
+Rounds alternate the order of the targets. The table shows medians. "cpu us" is the processor time of all servers of a target
+for one request. Two ratios divide caserver by each peer within a round (lowest to highest): the requests per second, and the
+requests per second of processor time. Above 1, caserver is ahead.
 
 The leaves of --names have a common name and a DNS name. Those of the 500 services also have a granted DNS name and IP
 address. Its ratio is the cost of a leaf with names, as a multiple of one without.
@@ -12,7 +15,8 @@ address. Its ratio is the cost of a leaf with names, as a multiple of one withou
 The servers of --hsm have their CA key in one token of SoftHSM. Its ratio is the cost of a leaf there, as a multiple of one
 from the built-in provider. Its processor time includes the processes of the module.
 
-A refused or broken request, a timeout or an invalid certificate ends the benchmark.
+A refused or broken request, a timeout or an invalid certificate ends the benchmark. So does a sampled certificate that
+"OpenBao durable" has not stored.
 
 The requests use plain HTTP, and no limit of CSRs is set. One core of the leader limits signing. Over a single connection,
 each CSR waits for a commit of its own, which takes more than half of its time. For --package, the ratio is the speed of
@@ -28,6 +32,7 @@ import tempfile
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime
 from importlib import metadata
 from itertools import product
@@ -58,7 +63,9 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument("--connections", type=int, nargs="+", default=CONNECTIONS, help="default 1 16 64")
     usage = f"clients, each with its own token and CSR (default and most: {len(SERVICES)})"
     command.add_argument("--clients", type=_clients, default=len(SERVICES), metavar="N", help=usage)
-    command.add_argument("--without", choices=PEERS, action="append", default=[], help="leave a peer out; repeatable")
+    command.add_argument(
+        "--without", choices=PEERS, action="append", default=[], help="leave a product out; repeatable"
+    )
     command.add_argument(
         "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
     )
@@ -91,9 +98,11 @@ def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], 
         if program is None:
             say(f"without {name}" + ("" if name in without else ", which is not installed"))
             continue
-        (directory / name).mkdir()
-        targets.append(stack.enter_context(peer.start(directory / name, program, services)))
-        versions[targets[-1].name] = version_of(program)
+        for number, start_target in enumerate(peer.starts):
+            folder = directory / f"{name}-{number}"
+            folder.mkdir()
+            targets.append(stack.enter_context(start_target(folder, program, services)))
+            versions[targets[-1].name] = version_of(program)
     return targets, versions
 
 
@@ -104,9 +113,11 @@ def say(text: str) -> None:
 
 def measure_once(target: Target, load: Load, connections: int, seconds: int) -> Measurement:
     """Measure requests and the processor time of the servers."""
+    answers: list[str] = []
     before = processor_seconds(target.pids())
-    figures = measure(load, connections, seconds)
+    figures = measure(replace(load, check=answers.extend), connections, seconds)
     used = processor_seconds(target.pids()) - before
+    load.check(answers)  # only now, because a check may send requests of its own
     return Measurement(figures.rate, figures.p50, figures.p99, used / figures.requests * 1e6)
 
 

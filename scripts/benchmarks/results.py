@@ -8,6 +8,9 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 PRODUCT = "caserver"
+OPENBAO_DURABLE = "OpenBao durable"  # three voters that store each certificate
+OPENBAO_NO_STORE = "OpenBao no-store"
+CFSSL = "CFSSL no-store"
 
 
 class Measurement(msgspec.Struct, frozen=True):
@@ -20,11 +23,20 @@ class Measurement(msgspec.Struct, frozen=True):
 
 
 class Ratio(msgspec.Struct, frozen=True):
-    """Rate of caserver divided by the rate of the peer, in the same round."""
+    """A rate of caserver divided by that of the peer, in the same round."""
 
     median: float
     lowest: float
     highest: float
+
+    @classmethod
+    def of(cls, dividends: Sequence[float], divisors: Sequence[float]) -> Ratio:
+        """Divide the figures of each round."""
+        ratios = [dividend / divisor for dividend, divisor in zip(dividends, divisors, strict=True)]
+        return cls(statistics.median(ratios), min(ratios), max(ratios))
+
+    def __str__(self) -> str:
+        return f"{self.median:.2f} x ({self.lowest:.2f} to {self.highest:.2f})"
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -38,7 +50,8 @@ class Row(msgspec.Struct, frozen=True):
     p99_ms: float
     cpu_us: float
     rates: list[float]  # of each round
-    ratio: Ratio | None  # of a peer
+    ratio: Ratio | None  # of a peer: requests per second
+    cpu_ratio: Ratio | None  # of a peer: requests per second of processor time
 
 
 class Report(msgspec.Struct, frozen=True):
@@ -66,10 +79,11 @@ Rounds = Mapping[str, Sequence[Measurement]]  # of each target, in the order of 
 
 def summarize(work: str, connections: int, rounds: Rounds) -> Iterator[Row]:
     """Return a row for each target."""
-    product = [each.rate for each in rounds[PRODUCT]]
+    product_rates = [each.rate for each in rounds[PRODUCT]]
+    product_costs = [each.cpu_us for each in rounds[PRODUCT]]
     for target, measured in rounds.items():
         rates = [each.rate for each in measured]
-        ratios = [ours / theirs for ours, theirs in zip(product, rates, strict=True)]
+        costs = [each.cpu_us for each in measured]
         yield Row(
             work,
             connections,
@@ -77,23 +91,23 @@ def summarize(work: str, connections: int, rounds: Rounds) -> Iterator[Row]:
             rate=statistics.median(rates),
             p50_ms=statistics.median(each.p50_ms for each in measured),
             p99_ms=statistics.median(each.p99_ms for each in measured),
-            cpu_us=statistics.median(each.cpu_us for each in measured),
+            cpu_us=statistics.median(costs),
             rates=rates,
-            ratio=None if target == PRODUCT else Ratio(statistics.median(ratios), min(ratios), max(ratios)),
+            ratio=None if target == PRODUCT else Ratio.of(product_rates, rates),
+            cpu_ratio=None if target == PRODUCT else Ratio.of(costs, product_costs),
         )
 
 
 def table(rows: Sequence[Row], works: Mapping[str, str]) -> Iterator[str]:
     """Return the lines of the table; ``works`` has the title of each kind of work."""
-    columns = ("connections", "", "requests/s", "p50 ms", "p99 ms", "cpu us", "caserver is")
-    head = "{:>13}  {:<10}{:>11}{:>10}{:>10}{:>9}  {}".format(*columns)
+    columns = ("connections", "", "requests/s", "p50 ms", "p99 ms", "cpu us", "caserver, per second", "per cpu second")
+    head = "{:>13}  {:<16}{:>11}{:>10}{:>10}{:>9}  {:<26}{}".format(*columns)
     for work, title in works.items():
         found = [row for row in rows if row.work == work]
         if found:
             yield f"\n{title}\n{head}"
         for row in found:
-            ratio = f"{row.ratio.median:.2f} x ({row.ratio.lowest:.2f} to {row.ratio.highest:.2f})" if row.ratio else ""
             yield (
-                f"{row.connections:>13}  {row.target:<10}{row.rate:>11,.0f}{row.p50_ms:>10.2f}{row.p99_ms:>10.2f}"
-                f"{row.cpu_us:>9.0f}  {ratio}"
+                f"{row.connections:>13}  {row.target:<16}{row.rate:>11,.0f}{row.p50_ms:>10.2f}{row.p99_ms:>10.2f}"
+                f"{row.cpu_us:>9.0f}  {row.ratio or ''!s:<26}{row.cpu_ratio or ''}"
             ).rstrip()

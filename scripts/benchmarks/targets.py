@@ -25,6 +25,7 @@ from caserver.common.key_types import PrivateKey
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.spiffe import ServiceID
+from scripts.benchmarks.results import CFSSL, OPENBAO_DURABLE, OPENBAO_NO_STORE
 from scripts.benchmarks.wrk import Failed, Load, Varied, write_requests
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.judges.invariants import verifies
@@ -43,6 +44,7 @@ from tests.testkit.processes.cluster import (
 )
 from tests.testkit.programs import openbao, softhsm
 from tests.testkit.programs.consul import ConsulCluster, find_program
+from tests.testkit.programs.vault_cluster import three_servers
 
 WORKS = {
     "new-leaf": "new leaf through the leader",
@@ -248,15 +250,15 @@ class Mesh:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """One server that only signs CSRs."""
+    """Servers that only sign CSRs."""
 
     name: str
-    process: subprocess.Popen[bytes] | None
+    processes: Sequence[subprocess.Popen[bytes] | None]
     signing: Load
 
     def pids(self) -> list[int]:
-        """Return the process ID."""
-        return [] if self.process is None else [self.process.pid]
+        """Return the process IDs."""
+        return [process.pid for process in self.processes if process is not None]
 
     def load(self, work: str) -> Load | None:
         """Return the requests that sign a CSR."""
@@ -299,19 +301,45 @@ def start_consul(directory: Path, program: str, services: Sequence[str]) -> Iter
 def start_openbao(directory: Path, _program: str, services: Sequence[str]) -> Iterator[Target]:
     """Start a server with Raft storage, and a role that does not store certificates."""
     with openbao.on_disk(directory) as (server, _):
-        server.mount("pki")
-        ca = server.ask("POST", "pki/root/generate/internal", {"common_name": "bench", "key_type": "ec", "ttl": "999h"})
-        role = {"allow_any_name": True, "allowed_uri_sans": ["spiffe://*"], "require_cn": False, "no_store": True}
-        server.ask("POST", "pki/roles/bench", {**role, "key_type": "ec", "ttl": "72h"})
-        policy = 'path "pki/sign/bench" { capabilities = ["update"] }'
-        csrs, headers = CSRs(services), [f"X-Vault-Token: {server.restricted_token(policy)}" for _ in services]
+        yield Signer(OPENBAO_NO_STORE, [server.process], openbao_signing(server, services, stores=False))
 
-        def check(answers: Sequence[str]) -> None:
-            csrs.check([json.loads(answer)["data"]["certificate"] for answer in answers], {ca["certificate"]})
 
-        signing = csrs.arguments(directory / "requests", "POST", headers, lambda csr: {"csr": csr})
-        load = Load(f"{server.address}/v1/pki/sign/bench", check, _JSON, signing)
-        yield Signer("OpenBao", server.process, load)
+@contextmanager
+def start_durable_openbao(directory: Path, _program: str, services: Sequence[str]) -> Iterator[Target]:
+    """Start three voters with Raft storage, and a role that stores each certificate before the answer, as caserver does."""
+    with three_servers(directory) as cluster:
+        signing = openbao_signing(cluster.active(), services, stores=True)
+        yield Signer(OPENBAO_DURABLE, [server.process for server in cluster.servers], signing)
+
+
+def openbao_signing(server: openbao.Server, services: Sequence[str], *, stores: bool) -> Load:
+    """Create a CA, a role and a token for each service at the active server; return the requests that sign a CSR."""
+    server.mount("pki")
+    ca = server.ask("POST", "pki/root/generate/internal", {"common_name": "bench", "key_type": "ec", "ttl": "999h"})
+    role = {"allow_any_name": True, "allowed_uri_sans": ["spiffe://*"], "require_cn": False, "no_store": not stores}
+    server.ask("POST", "pki/roles/bench", {**role, "key_type": "ec", "ttl": "72h"})
+    policy = 'path "pki/sign/bench" { capabilities = ["update"] }'
+    csrs = CSRs(services)
+    headers = [f"X-Vault-Token: {server.restricted_token(policy)}" for _ in services]
+
+    def check(answers: Sequence[str]) -> None:
+        signed = [json.loads(answer)["data"] for answer in answers]
+        csrs.check([leaf["certificate"] for leaf in signed], {ca["certificate"]})
+        if server.health() != openbao.HTTP_ACTIVE:  # forwarding would count against the peer
+            raise Failed("the server is no longer the active one; run the benchmark again")
+        if stores:
+            check_stored(server, signed)
+
+    signing = csrs.arguments(server.directory / "requests", "POST", headers, lambda csr: {"csr": csr})
+    return Load(f"{server.address}/v1/pki/sign/bench", check, _JSON, signing)
+
+
+def check_stored(server: openbao.Server, signed: Iterable[Mapping[str, str]]) -> None:
+    """Check that OpenBao finds each certificate by its serial number."""
+    for leaf in signed:
+        status, answer = server.call("GET", f"pki/cert/{leaf['serial_number']}")
+        if status != HTTPStatus.OK or answer["data"]["certificate"].strip() != leaf["certificate"].strip():
+            raise Failed(f"the certificate {leaf['serial_number']} is not stored: {status} {answer}")
 
 
 @contextmanager
@@ -342,7 +370,7 @@ def start_cfssl(directory: Path, program: str, services: Sequence[str]) -> Itera
         server = subprocess.Popen(dies_with_us(command), stdout=log, stderr=log)
     try:
         wait_for("CFSSL to listen", lambda: None if is_free(port) else True)
-        yield Signer("CFSSL", server, load)
+        yield Signer(CFSSL, [server], load)
     finally:
         server.kill()
         server.wait()
@@ -350,16 +378,16 @@ def start_cfssl(directory: Path, program: str, services: Sequence[str]) -> Itera
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another product: how to find its program and to start it."""
+    """Another product: how to find its program, and to start each of its targets."""
 
     find: Callable[[], str | None]
-    start: Callable[[Path, str, Sequence[str]], AbstractContextManager[Target]]
+    starts: Sequence[Callable[[Path, str, Sequence[str]], AbstractContextManager[Target]]]
 
 
 PEERS = {
-    "consul": Peer(find_program, start_consul),
-    "openbao": Peer(partial(shutil.which, "bao"), start_openbao),
-    "cfssl": Peer(partial(shutil.which, "cfssl"), start_cfssl),
+    "consul": Peer(find_program, [start_consul]),
+    "openbao": Peer(partial(shutil.which, "bao"), [start_durable_openbao, start_openbao]),
+    "cfssl": Peer(partial(shutil.which, "cfssl"), [start_cfssl]),
 }
 
 

@@ -36,8 +36,13 @@ def test_new_leaves_and_signed_csrs_are_measured(tmp_path: Path) -> None:
 
     bench("compare", *options, "--clients=25", "--names", "--hsm", "--without=consul", "--without=cfssl")
 
-    measured = {(row["work"], row["target"]) for row in json.loads(report.read_text())["rows"] if row["rate"] > 0}
-    assert measured == {*product(("new-leaf", "sign"), ("caserver", "names", "SoftHSM")), ("sign", "OpenBao")}
+    rows = json.loads(report.read_text())["rows"]
+    measured = {(row["work"], row["target"]) for row in rows if row["rate"] > 0}
+    peers = product(["sign"], ("OpenBao durable", "OpenBao no-store"))
+    assert measured == {*product(("new-leaf", "sign"), ("caserver", "names", "SoftHSM")), *peers}
+    signing = {row["target"]: row for row in rows if row["work"] == "sign"}
+    durable = signing["OpenBao durable"]
+    assert durable["cpu_ratio"]["median"] == pytest.approx(durable["cpu_us"] / signing["caserver"]["cpu_us"])
 
 
 @pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")

@@ -5,15 +5,17 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from pathlib import Path
+from urllib.request import Request, urlopen
 from xml.etree import ElementTree as ET
 
 import pytest
 
-from scripts.benchmarks.chart import draw, plot, short
+from scripts.benchmarks.chart import COLOURS, WIDTH, draw, plot, short
 from scripts.benchmarks.compare import one_round
 from scripts.benchmarks.results import Curve, Measurement, Ratio, Report, summarize, table
-from scripts.benchmarks.targets import WORKS
+from scripts.benchmarks.targets import WORKS, openbao_signing
 from scripts.benchmarks.wrk import Failed, Load, parse
+from tests.testkit.programs import openbao
 
 FIGURES = {
     "requests": 300,
@@ -64,6 +66,17 @@ def test_ratios_compare_measurements_of_the_same_round() -> None:
     assert (peer.rate, peer.ratio) == (200, Ratio(median=0.5, lowest=0.5, highest=3))
 
 
+def test_the_ratio_of_processor_time_is_above_one_if_caserver_needs_less() -> None:
+    costs = {"caserver": (100, 400, 200), "OpenBao durable": (300, 200, 400)}
+    rounds = {target: [Measurement(50, 1, 2, cost) for cost in each] for target, each in costs.items()}
+
+    product, peer = summarize("sign", 1, rounds)
+
+    assert (product.cpu_ratio, peer.cpu_ratio) == (None, Ratio(median=2, lowest=0.5, highest=3))
+    *_, line = table([product, peer], WORKS)
+    assert " ".join(line.split()).endswith("300 1.00 x (1.00 to 1.00) 2.00 x (0.50 to 3.00)")
+
+
 def test_the_table_shows_only_measured_work() -> None:
     lines = "\n".join(table(ROWS, WORKS))
 
@@ -79,6 +92,20 @@ def test_the_chart_is_valid_xml_with_every_rate() -> None:
     texts = {element.text for element in chart.iter()}
 
     assert {"sign a CSR", "16", "200", "CFSSL <2>"} <= texts
+
+
+def test_each_target_has_a_colour_and_a_place_in_the_legend() -> None:
+    rows = list(summarize("sign", 1, {target: measured(100) for target in COLOURS}))
+    report = Report("2026-12-22", cores=2, versions=dict.fromkeys(COLOURS, "1.2.3"), rounds=1, seconds=1, rows=rows)
+
+    chart = draw(report, WORKS)
+
+    _, *boxes = ET.fromstring(chart).iterfind(".//{*}rect")  # noqa: S314  our own text
+    assert len(boxes) == 2 * len(COLOURS)
+    for box in boxes:
+        (name,) = box.attrib["class"].split()
+        assert f".{name} {{ fill" in chart
+        assert float(box.attrib["x"]) < WIDTH - 100
 
 
 def test_plots_show_every_size_and_cost() -> None:
@@ -124,3 +151,27 @@ def test_a_refused_request_ends_the_benchmark(tmp_path: Path, monkeypatch: pytes
 
     with pytest.raises(SystemExit, match=r"peer, sign a CSR, 16 connections: .*403 no token"):
         list(one_round([Refusing()], [("roots", 16), ("sign", 16)], seconds=1))
+
+
+def signed_by(load: Load) -> str:
+    """Send the first request of a load, and return the answer."""
+    method, _, header, body = Path(load.arguments[1]).read_text().splitlines()[0].split("\t")
+    name, _, value = header.partition(": ")
+    with urlopen(Request(load.url, body.encode(), {name: value}, method=method)) as answer:  # noqa: S310  loopback
+        return answer.read().decode()
+
+
+@pytest.mark.program
+def test_a_certificate_that_the_durable_peer_has_not_stored_is_invalid(tmp_path: Path) -> None:
+    with openbao.in_memory(tmp_path) as server:
+        load = openbao_signing(server, ["web"], stores=True)
+        stored = signed_by(load)
+        server.ask("POST", "pki/roles/bench", {**server.ask("GET", "pki/roles/bench"), "no_store": True})
+
+        load.check([stored])
+        with pytest.raises(Failed, match="is not stored: 404"):
+            load.check([stored, signed_by(load)])
+
+        server.seal()
+        with pytest.raises(Failed, match="no longer the active one"):
+            load.check([stored])
