@@ -307,7 +307,7 @@ def start_openbao(directory: Path, _program: str, services: Sequence[str]) -> It
 @contextmanager
 def start_durable_openbao(directory: Path, _program: str, services: Sequence[str]) -> Iterator[Target]:
     """Start three voters with Raft storage, and a role that stores each certificate before the answer, as caserver does."""
-    with three_servers(directory) as cluster:
+    with three_servers(directory, short_timers=False) as cluster:
         signing = openbao_signing(cluster.active(), services, stores=True)
         yield Signer(OPENBAO_DURABLE, [server.process for server in cluster.servers], signing)
 

@@ -250,10 +250,7 @@ _RAFT = """\
 storage "raft" {{
   path = "{data}"
   node_id = "{name}"
-  performance_multiplier = 1
-  autopilot_reconcile_interval = "250ms"
-  autopilot_update_interval = "250ms"
-}}
+{timers}}}
 cluster_addr = "https://{host}:{cluster_port}"
 api_addr = "http://{host}:{port}"
 listener "tcp" {{
@@ -262,6 +259,11 @@ listener "tcp" {{
   tls_disable = true
 }}
 disable_mlock = true
+"""
+_SHORT_TIMERS = """\
+  performance_multiplier = 1
+  autopilot_reconcile_interval = "250ms"
+  autopilot_update_interval = "250ms"
 """
 _TLS_LISTENER = """\
 listener "tcp" {{
@@ -285,11 +287,17 @@ class TLSFiles:
     require_client: bool = True
 
 
-def raft_settings(directory: Path, port: int, cluster_port: int, *, name: str = "one") -> str:
-    """Create the folder for Raft storage, and return the settings (HCL) of a server that uses it."""
+def raft_settings(
+    directory: Path, port: int, cluster_port: int, *, name: str = "one", short_timers: bool = True
+) -> str:
+    """Create the folder for Raft storage, and return the settings (HCL) of a server that uses it.
+
+    Short timers form a cluster sooner than the default ones, but cost more processor time.
+    """
     data = directory / "data"
     data.mkdir()
-    return _RAFT.format(data=data, name=name, host=LOOPBACK, port=port, cluster_port=cluster_port)
+    timers = _SHORT_TIMERS if short_timers else ""
+    return _RAFT.format(timers=timers, data=data, name=name, host=LOOPBACK, port=port, cluster_port=cluster_port)
 
 
 @contextmanager

@@ -133,10 +133,12 @@ def wait_serving(server: Server) -> None:
 
 
 @contextmanager
-def three_servers(directory: Path, program: str | None = None) -> Iterator[VaultCluster]:
+def three_servers(directory: Path, program: str | None = None, *, short_timers: bool = True) -> Iterator[VaultCluster]:
     """Start a cluster that survives the loss of one server."""
     with ExitStack() as stack:
-        servers = tuple(_start(stack, directory / name, program or binary()) for name in NAMES)
+        servers = tuple(
+            _start(stack, directory / name, program or binary(), short_timers=short_timers) for name in NAMES
+        )
         first, *others = servers
         first.wait(HTTP_UNINITIALISED)
         made = first.ask("PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1})
@@ -154,12 +156,12 @@ def three_servers(directory: Path, program: str | None = None) -> Iterator[Vault
         yield cluster
 
 
-def _start(stack: ExitStack, directory: Path, program: str) -> Server:
+def _start(stack: ExitStack, directory: Path, program: str, *, short_timers: bool) -> Server:
     ports = free_ports(2)
     stack.callback(give_back, ports)
     directory.mkdir(parents=True)
     config = directory / "server.hcl"
-    config.write_text(raft_settings(directory, *ports, name=directory.name))
+    config.write_text(raft_settings(directory, *ports, name=directory.name, short_timers=short_timers))
     server = Server([program, "server", f"-config={config}"], directory, ports[0], token="")
     server.start()
     stack.callback(server.stop)
