@@ -17,11 +17,11 @@ from caserver.errors import ErrorCode, InvalidRequest
 
 HEAD_MAX = 32 << 10  # bytes of a request before its body
 LINES_MAX = 256  # of a head
+VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 # Bytes around the chunks that a body may have, in addition to as many as its content: tiny chunks cost time.
 OVERHEAD_MAX = 16 << 10
 _ONCE = ("host", "content-length", "transfer-encoding")  # two of them could mean different things to a proxy
 _FRAMING = frozenset(("content-length", "transfer-encoding", "connection", "proxy-connection", "upgrade"))
-_VERSIONS = ("1.1", "1.0")  # "0.9" is a request line without a version
 _END_OF_HEAD = b"\r\n\r\n"
 _BLANKS = " \t"
 _TOKEN, _TEXT = rb"[-!#$%&'*+.^`|~\w]++", rb"[\t -~\x80-\xff]"
@@ -213,7 +213,7 @@ def _request(parser: HttpRequestParser, head: _Head) -> Request:
     target = head.target.decode("utf-8", "surrogateescape")
     # The health checks of some load balancers send no host.
     lacks_host = "host" not in headers and version == "1.1" and not target.startswith("/v1/status/")
-    if head.is_ambiguous or version not in _VERSIONS or lacks_host:
+    if head.is_ambiguous or version not in VERSIONS or lacks_host:
         raise InvalidHTTP(HTTPStatus.BAD_REQUEST)
     if "transfer-encoding" in headers:  # for an upgrade, the parser takes any coding
         *codings, last = headers["transfer-encoding"].lower().split(",")

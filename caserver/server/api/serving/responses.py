@@ -8,6 +8,8 @@ from email.utils import format_datetime
 from enum import IntEnum, auto
 from http import HTTPStatus
 
+from msgspec import Struct
+
 from caserver.common.environment import Clock
 from caserver.common.net import error_headers
 from caserver.common.net.slow_readers import Parts
@@ -15,7 +17,7 @@ from caserver.errors import CaserverError, ErrorCode, ProviderUnavailable, RateL
 from caserver.server.api import status
 from caserver.server.api.call import Body, Reply
 from caserver.server.api.http.front import SlowBody
-from caserver.server.api.http.incoming import Request
+from caserver.server.api.http.incoming import VERSIONS, Request
 from caserver.server.api.http.origin import Restrictions
 from caserver.server.api.http.outgoing import SLICE
 
@@ -23,7 +25,9 @@ PROVIDER_RETRY = 5  # seconds; the server checks an unavailable provider as ofte
 _TEXT = "text/plain; charset=utf-8"
 _VERSION = "1.1"  # others have no chunks, and close by default
 _NOT_MODIFIED = HTTPStatus.NOT_MODIFIED.value
-_PHRASES = {each.value: each.phrase for each in HTTPStatus}
+_STATUS_LINES = {
+    version: {each.value: f"HTTP/{version} {each.value} {each.phrase}" for each in HTTPStatus} for version in VERSIONS
+}
 _WEIGHT = re.compile(r"[0-9]+(\.[0-9]*)?|\.[0-9]+")
 
 Encoded = bytes | tuple[bytes, Parts]  # a whole answer, or the head and the body of a long one
@@ -75,6 +79,20 @@ class Kind(IntEnum):
     SECRET = auto()
 
 
+class _CommonHeaders(Struct, frozen=True):
+    """The headers of all answers of one kind in one second. They replace a reply's headers of the same name."""
+
+    names: frozenset[str]
+    text: str
+
+    def add_lines(self, lines: list[str], own: Mapping[str, str]) -> None:
+        """Append the headers of a reply, and then the common ones."""
+        for name, value in own.items():
+            if name not in self.names:
+                lines.append(f"{name}: {value}")
+        lines.append(self.text)
+
+
 class Encoder:
     """Encodes answers. A shared reply is encoded once in each second, which is the precision of the date."""
 
@@ -82,7 +100,7 @@ class Encoder:
         self._clock = clock
         self._restrictions = restrictions
         self._second_ends = 0.0  # monotonic
-        self._headers: dict[Kind, dict[str, str]] = {}
+        self._headers: dict[Kind, _CommonHeaders] = {}
         self._shared: dict[tuple[object, ...], Encoded] = {}
 
     def encode(self, request: Request, reply: Reply, kind: Kind, *, is_last: bool) -> Encoded:
@@ -103,36 +121,37 @@ class Encoder:
         moment = self._clock.now()
         self._second_ends, self._shared = now + 1.0 - moment.microsecond / 1e6, {}
         for kind in Kind:
-            headers = self._headers[kind] = {}
+            headers: dict[str, str] = {}
             if kind is not Kind.UNROUTED:
                 headers["Vary"] = "Accept-Encoding"
                 self._restrictions.add_headers(headers, secret=kind is Kind.SECRET)
             headers["Date"] = format_datetime(moment, usegmt=True)
+            self._headers[kind] = _CommonHeaders(frozenset(headers), "\r\n".join(map(": ".join, headers.items())))
 
 
-def _encode(request: Request, reply: Reply, headers: Mapping[str, str], *, gzip: bool, is_last: bool) -> Encoded:
+def _encode(request: Request, reply: Reply, common: _CommonHeaders, *, gzip: bool, is_last: bool) -> Encoded:
     if (tag := reply.headers.get("ETag")) and tag == request.headers.get("if-none-match"):
         reply = Reply(headers=reply.headers, status=_NOT_MODIFIED)
-    fields = {**reply.headers, **headers}
+    lines = [_STATUS_LINES[request.version][reply.status]]
+    common.add_lines(lines, reply.headers)
     body = b""
     if reply.body is not None:
         body = reply.body.plain
         if gzip:
             body = reply.body.gzipped
-            fields["Content-Encoding"] = "gzip"
+            lines.append("Content-Encoding: gzip")
     if reply.body is not None or reply.pieces is not None:
-        fields["Content-Type"] = reply.content_type
+        lines.append(f"Content-Type: {reply.content_type}")
     if reply.status == _NOT_MODIFIED:
         pass  # it has no body, and the length would be that of the file
     elif reply.pieces is None or request.version != _VERSION:
-        fields["Content-Length"] = str(len(body) if reply.pieces is None else sum(map(len, reply.pieces)))
+        lines.append(f"Content-Length: {len(body) if reply.pieces is None else sum(map(len, reply.pieces))}")
     else:
-        fields["Transfer-Encoding"] = "chunked"
+        lines.append("Transfer-Encoding: chunked")
     if is_last or request.version != _VERSION:
-        fields["Connection"] = "close" if is_last else "keep-alive"
-    lines = "\r\n".join(map(": ".join, fields.items()))
-    head = f"HTTP/{request.version} {reply.status} {_PHRASES[reply.status]}\r\n{lines}\r\n\r\n"
-    data = head.encode("utf-8", "surrogateescape")
+        lines.append("Connection: close" if is_last else "Connection: keep-alive")
+    lines.append("\r\n")
+    data = "\r\n".join(lines).encode("utf-8", "surrogateescape")
     if request.method == "HEAD":
         return data
     if reply.pieces is not None:
