@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import posixpath
-import re
 from collections.abc import Mapping
 from html import escape
 from http import HTTPStatus
+from string import ascii_letters, digits
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
 from msgspec import Struct
@@ -23,7 +23,7 @@ from caserver.server.api.serving.responses import error_reply
 _NO_ROUTE = "caserver serves only the CA endpoints of Consul's API; `caserver help api` lists them"
 _INVALID_PATH = Reply(headers=error_headers.encode(ErrorCode.INVALID_REQUEST), status=HTTPStatus.BAD_REQUEST)
 _HTML = "text/html; charset=utf-8"
-_PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)  # needs no decoding or cleaning
+_PLAIN = ascii_letters + digits + "_.-"
 _PATH_SAFE = "/$&+,:;=@~!*'()"
 
 
@@ -47,6 +47,7 @@ def _endpoints(*, subtrees: bool) -> dict[str, PathRoutes]:
 
 EXACT = _endpoints(subtrees=False)
 SUBTREES = dict(sorted(_endpoints(subtrees=True).items(), key=lambda each: -len(each[0])))  # the longest match wins
+_PARENTS = {path.removesuffix("/"): endpoint for path, endpoint in SUBTREES.items() if path.endswith("/")}
 
 
 def find(request: Request) -> tuple[PathRoutes, str] | Reply:
@@ -55,9 +56,14 @@ def find(request: Request) -> tuple[PathRoutes, str] | Reply:
     if endpoint := EXACT.get(path):
         return endpoint, ""
     above, _, name = path.rpartition("/")
-    if (endpoint := SUBTREES.get(above + "/")) and _PLAIN_NAME.fullmatch(name) and path + "/" not in SUBTREES:
+    if (endpoint := _PARENTS.get(above)) and _is_plain(name) and path not in _PARENTS:
         return endpoint, name
     return _find_unusual(request.method, path, query)
+
+
+def _is_plain(name: str) -> bool:
+    """Whether the last part of a path needs no decoding or cleaning."""
+    return name not in {"", ".", ".."} and not name.lstrip(_PLAIN)
 
 
 def _find_unusual(method: str, path: str, query: str) -> tuple[PathRoutes, str] | Reply:
