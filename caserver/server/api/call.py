@@ -8,7 +8,7 @@ import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from hashlib import sha256
 from typing import TypeVar
 
@@ -56,6 +56,7 @@ BLOCKED_MAX = 8192  # blocking queries at once
 BODIES_MAX = 16  # in the cache
 _GZIP_LEVEL = 6
 _LOCAL = ("127.", "::1", "user ")  # beginnings of loopback addresses, and of callers on a Unix socket
+_holder_text = lru_cache(maxsize=4096)(holder_of)  # a holder calls again and again; the key is the whole token
 
 
 class BlockedQueries:
@@ -251,7 +252,7 @@ class Call(Struct, frozen=True):
         if name and not HOLDER_NAME.fullmatch(name):
             raise InvalidQuery(f"Invalid holder; use {HOLDER_NAME_RULE}")
         try:
-            return holder_of(node.gate.token(Caller(self.options.token)), address, node.log.state.level, name)
+            return _holder_text(node.gate.token(Caller(self.options.token)), address, node.log.state.level, name)
         except Unavailable:  # tokens cannot be checked, which does not matter while ACLs are off
             return holder_of(None, address, name=name)
 

@@ -11,6 +11,7 @@ import pytest
 from msgspec.structs import replace
 
 from caserver.common.net.listening import Limits
+from caserver.common.text.fields import Secret
 from caserver.server.api.call import Call
 from caserver.server.api.handlers import agent, connect_ca
 from caserver.server.api.http.front import Connection, Entrance, Front
@@ -18,6 +19,7 @@ from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.options import Options
 from caserver.server.api.serving.responder import Responder
 from caserver.server.raft.ports import FROZEN_AFTER
+from tests.testkit.api.acl_world import MASTER, guarded, made_token
 from tests.testkit.api.connections import LOOPBACK, Wire
 from tests.testkit.api.world import running
 
@@ -130,3 +132,19 @@ async def test_a_blocking_query_does_not_wait_while_the_server_closes():
         async with asyncio.timeout(10):
             assert (await wire.answers.get()).status == 200
         connection.connection_lost(None)
+
+
+async def test_the_name_of_a_holder_follows_its_token_address_and_own_name():
+    async with guarded() as world:
+        first, second = [await made_token(world) for _ in range(2)]
+
+        def holder(token, address, **flags):
+            return Call(Options(token=Secret(token["SecretID"]), flags=flags), f"{address}:9").holder(world.node)
+
+        for token, address in [*product((first, second), ("192.0.2.1", "192.0.2.2"))] * 2:
+            assert holder(token, address) == f"token {token['AccessorID']} at {address}"
+            assert holder(token, address, holder="vm") == f"token {token['AccessorID']} on vm"
+
+        await world.fetch("DELETE", f"/v1/acl/token/{first['AccessorID']}", {"X-Consul-Token": MASTER})
+
+        assert holder(first, "192.0.2.1") == "address 192.0.2.1"
