@@ -139,7 +139,7 @@ class LeafCache:
             return None
         if not (self._gate.allows(caller, entry.permission) and self._delivered(caller, held.leaf)):
             return None
-        self._entry(caller, service)
+        self._note_read(entry, caller)
         return self._served(entry, held, now, hit=True)
 
     async def leaf(
@@ -321,22 +321,26 @@ class LeafCache:
 
     def _entry(self, caller: Caller, service: str) -> Entry:
         entry = self._entries.get(service)
-        now = self._clock.monotonic()
-        if entry is None:
-            self._make_room()
-            creator = self._requests.name_of(caller)
-            entry = self._entries[service] = Entry(service, SERVICE_WRITE.of(service), caller, caller, now, creator)
-            self._created[creator] += 1
-            if self._created[creator] > HOLDER_LEAVES_MAX:
-                self._spare[service] = entry
+        if entry is not None:
+            self._note_read(entry, caller)
             return entry
-        entry.caller, entry.last_read = caller, now
-        self._entries.move_to_end(service)
-        if self._spare.pop(service, None) and entry.held is not None:
+        self._make_room()
+        creator = self._requests.name_of(caller)
+        entry = Entry(service, SERVICE_WRITE.of(service), caller, caller, self._clock.monotonic(), creator)
+        self._entries[service] = entry
+        self._created[creator] += 1
+        if self._created[creator] > HOLDER_LEAVES_MAX:
+            self._spare[service] = entry
+        return entry
+
+    def _note_read(self, entry: Entry, caller: Caller) -> None:
+        entry.caller = caller
+        entry.last_read = self._clock.monotonic()
+        self._entries.move_to_end(entry.service)
+        if self._spare.pop(entry.service, None) and entry.held is not None:
             self._receipts.note_cached(entry.held.leaf, is_new=False, spare=False)
             if not self._is_current(entry.held):
                 self._renew_within_window(entry)
-        return entry
 
     def _make_room(self) -> None:
         while len(self._entries) >= self.max_entries:

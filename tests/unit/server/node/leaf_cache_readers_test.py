@@ -12,7 +12,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.holders.reissue import renew_window
 from caserver.server.node.leaf_cache import RENEWALS_MAX
 from tests.testkit.doubles.fakes import settle
-from tests.testkit.rigs.leaf_rig import Rig, running
+from tests.testkit.rigs.leaf_rig import LIFE, Rig, running
 
 
 async def test_the_limit_of_one_reader_does_not_affect_another() -> None:
@@ -88,3 +88,15 @@ async def test_the_limit_of_the_last_reader_does_not_keep_a_new_leaf_from_a_wait
             await rig.clock.advance(1)
 
         assert waiting.result().index > first.index
+
+
+async def test_a_reader_that_is_served_at_once_keeps_the_leaf_and_lends_its_token_to_renewals() -> None:
+    other = Caller(token=Secret("another"))
+    async with running() as rig:
+        await rig.get()
+        rig.recorded.append(other)
+        for _ in range(8):
+            assert rig.cache.cached(other, "web") is not None
+            await rig.clock.advance(LIFE / 2)
+
+        assert {caller.token for caller in rig.signer.callers[1:]} == {other.token}
