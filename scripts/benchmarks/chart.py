@@ -14,6 +14,7 @@ HEAD, PANEL_HEIGHT, FOOT = 74, 176, 34
 BAR_MAX, BASE = 100, 146  # height of the highest bar; distance of the axis from the top of the panel
 FONTS = "system-ui, -apple-system, 'Segoe UI', 'DejaVu Sans', sans-serif"
 THOUSAND, MANY, MILLION = 1000, 10_000, 1_000_000
+NARROW = 24  # width of a bar below which its number needs a smaller font
 LETTER = 7  # width of a character of the legend, in the widest of the fonts
 LEAST = 0.1  # lowest cost that a curve shows
 
@@ -48,12 +49,12 @@ def text(x: float, y: float, content: str, kind: str = "", anchor: str = "start"
     return f'<text class="{kind}" x="{x:.0f}" y="{y:.0f}" text-anchor="{anchor}">{escape(content)}</text>'
 
 
-def panel(x: int, y: int, title: str, rows: Sequence[Row]) -> Iterator[str]:
-    """Draw a group of bars for each number of connections."""
+def panel(x: int, y: int, span: int, title: str, rows: Sequence[Row]) -> Iterator[str]:
+    """Draw a group of bars for each number of connections; ``span`` is the width of the axis."""
     yield text(x, y + 14, title, "title")
     levels = sorted({row.connections for row in rows})
     highest = max(row.rate for row in rows)
-    room = (PANEL - MARGIN) / len(levels)
+    room = span / len(levels)
     for number, connections in enumerate(levels):
         group = [row for row in rows if row.connections == connections]
         width = min(34.0, (room - 8) / len(group))
@@ -63,9 +64,9 @@ def panel(x: int, y: int, title: str, rows: Sequence[Row]) -> Iterator[str]:
             start, top = left + width * place, y + BASE - height
             bar = f'x="{start + 1:.1f}" y="{top:.1f}" width="{width - 2:.1f}" height="{height:.1f}"'
             yield f'<rect class="{class_of(row.target)}" {bar}/>'
-            yield text(start + width / 2, top - 4, short(row.rate), "number", "middle")
+            yield text(start + width / 2, top - 4, short(row.rate), "number" if width > NARROW else "narrow", "middle")
         yield text(x + room * (number + 0.5), y + BASE + 15, str(connections), "small", "middle")
-    yield f'<path class="axis" d="M{x} {y + BASE}.5 h{PANEL - MARGIN}"/>'
+    yield f'<path class="axis" d="M{x} {y + BASE}.5 h{span}"/>'
 
 
 def curve_panel(x: int, y: int, curve: Curve) -> Iterator[str]:
@@ -96,10 +97,11 @@ def style() -> str:
     return (
         "<style>.page { fill: #ffffff; stroke: #d0d7de } text { fill: #1f2328 } .axis { stroke: #59636e } "
         f".curve {{ fill: none; stroke: {COLOURS['caserver'][0]}; stroke-width: 2 }} "
-        ".small, .number { fill: #59636e } .small { font-size: 12px } .number { font-size: 11px } "
+        ".small, .number, .narrow { fill: #59636e } "
+        ".small { font-size: 12px } .number { font-size: 11px } .narrow { font-size: 8px } "
         f".head {{ font-size: 16px; font-weight: 600 }} .title {{ font-weight: 600 }} {light}"
         "@media (prefers-color-scheme: dark) { .page { fill: #0d1117; stroke: #3d444d } text { fill: #f0f6fc } "
-        f".axis {{ stroke: #9198a1 }} .small, .number {{ fill: #9198a1 }} {dark}}}</style>"
+        f".axis {{ stroke: #9198a1 }} .small, .number, .narrow {{ fill: #9198a1 }} {dark}}}</style>"
     )
 
 
@@ -117,10 +119,10 @@ def page(summary: str, panels: int, parts: Iterable[str], about: str) -> str:
     return "\n".join([*head, *parts, text(MARGIN, height - 16, about, "small"), "</g></svg>\n"])
 
 
-def corner(number: int) -> tuple[int, int]:
+def corner(number: int, columns: int = COLUMNS) -> tuple[int, int]:
     """Return the upper left corner of a panel."""
-    row, column = divmod(number, COLUMNS)
-    return MARGIN + PANEL * column, HEAD + PANEL_HEIGHT * row
+    row, column = divmod(number, columns)
+    return MARGIN + (WIDTH - MARGIN) // columns * column, HEAD + PANEL_HEIGHT * row
 
 
 def legend(versions: Mapping[str, str]) -> Iterator[str]:
@@ -144,8 +146,9 @@ def draw(report: Report, works: Mapping[str, str]) -> str:
         (title, rows) for work, title in works.items() if (rows := [row for row in report.rows if row.work == work])
     ]
     parts = [*legend(report.versions)]
+    columns = 2 if len(panels) in {2, 4} else COLUMNS  # as many rows, without a gap
     for number, (title, rows) in enumerate(panels):
-        parts += panel(*corner(number), title, rows)
+        parts += panel(*corner(number, columns), (WIDTH - MARGIN) // columns - MARGIN, title, rows)
     about = f"{report.date[:10]}, {report.cores} cores, medians over {report.rounds} x {report.seconds} s."
     about += " Signing limit off."
     about += " No-store: one server. All others: three servers."

@@ -108,6 +108,16 @@ def test_each_target_has_a_colour_and_a_place_in_the_legend() -> None:
         assert float(box.attrib["x"]) < WIDTH - 100
 
 
+@pytest.mark.parametrize(("panels", "columns"), [(3, 3), (4, 2), (7, 3)])
+def test_four_panels_stand_in_two_columns(panels: int, columns: int) -> None:
+    rows = [row for work in list(WORKS)[:panels] for row in summarize(work, 1, {"caserver": measured(100)})]
+    report = Report("2026-12-22", cores=2, versions={"caserver": "1"}, rounds=1, seconds=1, rows=rows)
+
+    chart = ET.fromstring(draw(report, WORKS))  # noqa: S314  our own text
+
+    assert len({title.get("x") for title in chart.iterfind(".//*[@class='title']")}) == columns
+
+
 def test_plots_show_every_size_and_cost() -> None:
     curves = [
         Curve("memory", "Memory for live leaves", "MB", [(1_000, 0.26), (1_000_000, 43.0)]),
