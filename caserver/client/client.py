@@ -168,6 +168,7 @@ class Client:
         self._settings = settings
         self._kept: Kept | None = None  # with it, calls reuse connections, and may be sent twice
         self._on_sign: Callable[[str], object] | None = None  # set by ``Servers``; gets the date of each sign of life
+        self._takes_gzip = False  # set by ``Servers`` for the roots, which a server compresses once for all hosts
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(
                 "the token has characters that are not allowed in a header",
@@ -325,7 +326,7 @@ class Client:
         # Imported here because they load slowly, and `agent` never calls the API.
         from http.client import HTTPException  # noqa: PLC0415
 
-        from caserver.client.connection import FileFailed  # noqa: PLC0415
+        from caserver.client.connection import FileFailed, unpacked  # noqa: PLC0415
 
         target = self._target(path, query)
         files = _tls_files(self._settings) if self._https else None
@@ -337,8 +338,10 @@ class Client:
         try:
             self._connect(connection, route, method, target)
             headers = _headers(self._settings, once, takes_signs=self._on_sign is not None)
+            headers |= {"Accept-Encoding": "gzip"} if self._takes_gzip else {}
             response = connection.exchange(method, target, body, headers, self._on_sign and partial(self._sign, files))
             answer = _read_body(response, into)
+            answer = unpacked(response, answer, ANSWER_MAX + 1) if self._takes_gzip else answer
             is_reusable = response.status in _KEEPING and response.isclosed()
         except FileFailed as exc:
             raise exc.error from None

@@ -7,6 +7,7 @@ import http.client
 import socket
 import ssl
 import weakref
+import zlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from math import inf
@@ -21,6 +22,7 @@ _PROBE_OPTIONS = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 10, 
 _PROBES = {getattr(socket, name): value for name, value in _PROBE_OPTIONS.items() if hasattr(socket, name)}
 PROBED_WITHIN = 40.0  # seconds; with a shorter timeout for answers, the probes would only be traffic
 _MISMATCH = 62  # OpenSSL's code for a certificate without the wanted name
+_GZIP = 16 + zlib.MAX_WBITS  # zlib's name for that format
 _PIECE = 64 << 10  # bytes; files are copied in such pieces
 
 
@@ -169,6 +171,18 @@ class Kept:
     def close(self) -> None:
         """Close all idle connections."""
         self.take(None)
+
+
+def unpacked(response: http.client.HTTPResponse, body: bytes, most: int) -> bytes:
+    """Return a body without its compression, cut off after ``most`` bytes; HTTPException if it is damaged."""
+    if response.headers.get("Content-Encoding", "").lower() != "gzip":
+        return body
+    stream = zlib.decompressobj(_GZIP)
+    with contextlib.suppress(zlib.error):
+        plain = stream.decompress(body, most)
+        if stream.eof or len(plain) == most:
+            return plain
+    raise http.client.HTTPException("the compressed answer is damaged")
 
 
 def copy(response: http.client.HTTPResponse, into: BinaryIO) -> None:

@@ -508,6 +508,7 @@ class Servers:
     def _roots_of(self, client: Client, at: str | None, query: Mapping[str, str] | None) -> Answer:
         if self._on_list is not None:
             query = {**(query or {}), "servers": self._list_index}
+        client._takes_gzip = True  # noqa: SLF001 - not offered to programs
         answer = self._call_one(client, at, "GET", _ROOTS, query=query, body=None)
         if self.check is not None:
             self.check(answer)

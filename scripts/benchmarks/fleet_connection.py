@@ -6,6 +6,7 @@ The buffers, readers and timers of asyncio would cost as much memory and time as
 from __future__ import annotations
 
 import asyncio
+import gzip
 import select
 import socket
 import ssl
@@ -14,7 +15,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import lru_cache, partial
 from http import HTTPStatus
 from typing import TypeVar
 
@@ -28,6 +29,9 @@ _SWEEP = 0.5  # seconds between two searches for timeouts
 _LATE = 2.0  # seconds by which such a search may be late without a report
 _TRAFFIC = struct.Struct("120xQQII")  # of TCP_INFO: bytes sent and received, segments sent and received
 _HEADERS = 52  # bytes of IPv4 and TCP in each segment
+
+
+_unpacked = lru_cache(maxsize=16)(gzip.decompress)  # all hosts get the same roots
 
 
 class Refused(Exception):
@@ -135,6 +139,8 @@ class Connection:
         headers = dict(line.split(": ", 1) for line in lines)
         while len(body) < int(headers["content-length"]):
             body += await self._read()
+        if headers.get("content-encoding") == "gzip":
+            body = _unpacked(body)
         if (status := int(first[9:12])) != HTTPStatus.OK:
             retry_after = float(headers.get("retry-after", 0)) or None
             raise Refused(f"{status} {body.decode().strip()}", status, retry_after)

@@ -1,6 +1,7 @@
 """The calls of a simulated host, with the requests, connections, timeouts and retries of ``client/servers.py``.
 
-With ``Shared.is_former``, they are those of release 0.4.0, whose hosts all have the same order of servers.
+With ``Shared.is_former``, they are those of release 0.4.0, whose hosts all have the same order of servers, and get the roots
+without compression.
 """
 
 from __future__ import annotations
@@ -48,9 +49,9 @@ class Shared:
         self.tls.set_ecdh_curve("prime256v1")
 
 
-def _request(at: Address, method: str, path: str, body: bytes, token: str) -> bytes:
+def _request(at: Address, method: str, path: str, body: bytes, token: str, *, takes_gzip: bool) -> bytes:
     """Return a request as ``Client`` and ``http.client`` write it."""
-    headers = {"Host": "{}:{}".format(*at), "Accept-Encoding": "identity"}
+    headers = {"Host": "{}:{}".format(*at), "Accept-Encoding": "gzip" if takes_gzip else "identity"}
     headers |= {"Content-Length": str(len(body))} if body else {}
     headers |= {"User-Agent": "caserver", "Accept": "*/*"}
     headers |= {"Connection": signs_of_life.OPTION} if "longest=" in path else {}
@@ -113,7 +114,8 @@ class Servers:
             shared.counts["requests"] += 1
             shared.counts["unauthenticated"] += not token and "wait=" in path  # others only if they got their turn
             step = "answer"
-            answer = await connection.ask(_request(at, method, path, body, token), seconds)
+            takes_gzip = path.startswith(ROOTS) and not shared.is_former
+            answer = await connection.ask(_request(at, method, path, body, token, takes_gzip=takes_gzip), seconds)
             is_done = True
         except (OSError, Refused) as exc:
             problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"

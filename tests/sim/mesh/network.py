@@ -13,8 +13,8 @@ from http.client import HTTPResponse
 from types import SimpleNamespace
 from typing import TYPE_CHECKING
 
-from caserver.client.client import CONNECT_TIMEOUT, Client, ClientSettings
-from caserver.client.connection import Response
+from caserver.client.client import ANSWER_MAX, CONNECT_TIMEOUT, Client, ClientSettings
+from caserver.client.connection import Response, unpacked
 from caserver.server.api.http.front import PIECE
 from tests.sim.mesh.clocks import DAY, MachineClock
 from tests.sim.mesh.threads import Condition, block
@@ -112,7 +112,8 @@ class _Wire:
         response.begin()
         self._world.note(f"{self._uplink.name} -> {self._server.name} {method} {target}: {response.status}")
         if response.status == 200:
-            self._uplink.received(target.partition("?")[0], reader.getvalue().partition(b"\r\n\r\n")[2])
+            sent = reader.getvalue().partition(b"\r\n\r\n")[2]
+            self._uplink.received(target.partition("?")[0], unpacked(response, sent, ANSWER_MAX))
         return response
 
     def interrupt(self) -> None:

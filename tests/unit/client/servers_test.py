@@ -1,9 +1,10 @@
 from __future__ import annotations
 
+import gzip
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -196,3 +197,29 @@ def test_a_client_returns_to_its_first_choice_once_that_answers_again(cas):
     assert [asked_after(seconds) for seconds in (1800, 0, 1800)] == [(1, 0)] * 3
     servers.call("GET", ROOTS)
     assert first.asked[-1][1] == ROOTS
+
+
+@pytest.mark.parametrize(
+    ("body", "problem"),
+    [
+        (gzip.compress(b"{}"), ""),
+        (gzip.compress(b"{}")[:-4], "damaged"),
+        (b"{}", "damaged"),
+        pytest.param(lambda: gzip.compress(bytes(ANSWER_MAX + 9), 1), "larger than", marks=pytest.mark.slow),
+    ],
+    ids=["whole", "cut short", "no gzip", "too large"],
+)
+def test_the_roots_may_be_compressed(body, problem):
+    body = body() if callable(body) else body
+    head = f"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\nContent-Length: {len(body)}\r\n\r\n".encode()
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        ThreadPoolExecutor() as pool,
+        closing(Servers([f"127.0.0.1:{listener.getsockname()[1]}"])) as servers,
+    ):
+        roots = pool.submit(servers.roots)
+        with listener.accept()[0] as connection:
+            assert b"Accept-Encoding: gzip\r\n" in connection.recv(4096)
+            connection.sendall(head + body)
+
+        assert problem in str(roots.exception(20)) if problem else roots.result(20).body == b"{}"
