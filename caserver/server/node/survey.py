@@ -11,12 +11,13 @@ import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
+from math import inf
 
 import structlog
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.awaiting import first, shielded, wait_at_most, within
+from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.long_work import Steps, in_turns
 from caserver.common.pod_times import PROJECTION
@@ -38,7 +39,6 @@ from caserver.server.node.receipts import Receipts
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.replication.selectors import links
-from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
 
@@ -47,10 +47,8 @@ LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
 _LOOK_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
 REFRESH = 2.0  # least seconds between two looks in the background
-# In a large fleet, the background pauses this many times as long as callers do: with readers of ``latest``, and without any.
-_READ_FACTOR = 6
-_UNREAD_FACTOR = 24
-_UNREAD_MAX = 60.0  # seconds
+_BACKGROUND_FACTOR = 6  # in a large fleet, the background pauses this many times as long as callers do
+UNREAD_FOR = 3600.0  # seconds after the last call of ``latest``; then the background no longer counts a large fleet
 
 _log = structlog.get_logger("caserver.node.survey")
 
@@ -153,8 +151,8 @@ class Surveyor:
         self._contacts: dict[str, int] = {}  # by the ID of their host
         self._reports: dict[str, _Reports] = {}  # by the ID of their host
         self._scrape: asyncio.Future[Survey] | None = None
-        self._is_wanted = asyncio.Event()  # ``latest`` has found no survey, or an old one
-        self._wanted_from = 0.0  # monotonic time from which it counts as old
+        self._read_at = -inf  # monotonic; the last call of ``latest``
+        self._wake_up: asyncio.Event | None = None  # while the background waits for that call
         self.taken = 0  # censuses so far
         self.edition = 0  # rises when a survey says something else than the former one
 
@@ -175,16 +173,15 @@ class Surveyor:
             return kept.survey
 
     async def latest(self) -> Survey | None:
-        """Return the kept survey, and start no census; None if it has compared the holders with other roots."""
+        """Return the survey that the background keeps; None if it has compared the holders with other roots."""
+        self._read_at = self._clock.monotonic()
+        if self._wake_up is not None:
+            self._wake_up.set()
+            self._wake_up = None
+            return await self.current()
         async with self._turn:
-            survey = self._present()
-            if survey is None or self._clock.monotonic() >= self._wanted_from:
-                self._is_wanted.set()
-            return survey
-
-    def _present(self) -> Survey | None:
-        kept = self._kept
-        return kept.survey if kept and kept.roots == _roots(self._log.state, self._log.leadership) else None
+            kept = self._kept
+            return kept.survey if kept and kept.roots == _roots(self._log.state, self._log.leadership) else None
 
     async def run(self) -> None:
         """Renew the kept survey when it is outdated, until cancelled."""
@@ -195,25 +192,11 @@ class Surveyor:
             except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
                 _log.exception("cannot count the holders")
                 self._kept = None
-                await wait_at_most(self._clock, LASTS_IN_DOUBT, self._log.changed(_roots, roots))
-            else:
-                await self._rest(self._kept.count.pause if self._kept else 0.0, roots)
-
-    async def _rest(self, pause: float, roots: object) -> None:
-        """Wait for the next look in the background.
-
-        A change of the roots keeps the servers of a large fleet busy. So only a reader makes them count at once, and in a
-        revocation they count for nobody else.
-        """
-        self._is_wanted.clear()
-        self._wanted_from = self._clock.monotonic() + max(REFRESH, _READ_FACTOR * pause)
-        seconds = max(REFRESH, min(_UNREAD_FACTOR * pause, _UNREAD_MAX))
-        if _READ_FACTOR * pause <= REFRESH:
-            await wait_at_most(self._clock, seconds, first(self._log.changed(_roots, roots), self._is_wanted.wait()))
-            return
-        await wait_at_most(self._clock, seconds, self._is_wanted.wait())
-        while is_unfinished(self._log.state) and self._present() is None and not self._is_wanted.is_set():
-            await wait_at_most(self._clock, seconds, self._is_wanted.wait())
+            pause = _BACKGROUND_FACTOR * self._kept.count.pause if self._kept else LASTS_IN_DOUBT
+            await wait_at_most(self._clock, max(REFRESH, pause), self._log.changed(_roots, roots))
+            if self._kept and pause > REFRESH and self._clock.monotonic() > self._read_at + UNREAD_FOR:
+                self._wake_up = asyncio.Event()
+                await self._wake_up.wait()
 
     async def promptly(self) -> Survey | None:
         """As ``current``, but return the former survey rather than wait for a server that hangs."""

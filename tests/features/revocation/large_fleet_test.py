@@ -12,6 +12,7 @@ from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Observer
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.holders.reported import GRACE
+from caserver.server.node.survey import UNREAD_FOR
 from tests.testkit.api.acl_world import get, put
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import REPORT, read
@@ -220,16 +221,24 @@ async def test_the_signals_follow_a_rotation_without_a_census():
         assert (await crowd.fleet.survey())["Failing"] == SERVICES
 
 
-async def test_in_a_revocation_the_background_counts_a_large_fleet_only_for_a_reader():
+async def test_the_background_counts_a_large_fleet_only_while_somebody_reads_the_result():
     async with crowded() as crowd, Supervisor().running("survey", crowd.fleet.world.node.surveyor.run):
         world = crowd.fleet.world
         surveyor = world.node.surveyor
-        await world.clock.advance(1)
-        await crowd.fleet.finish(host="stolen")
-        before = surveyor.taken
 
+        async def censuses_after(obstacle):
+            before = surveyor.taken
+            await crowd.follow(0, obstacle=obstacle)
+            await world.clock.advance(5)
+            return surveyor.taken - before
+
+        await world.clock.advance(5)
+        assert await censuses_after("WriteFailed") == 0
+        assert len((await surveyor.latest()).failing) == SERVICES
         await world.clock.advance(QUIET)
-        assert (surveyor.taken, await surveyor.latest()) == (before, None)
+        assert await censuses_after("") == 1
 
-        await world.clock.advance(0)
-        assert len((await surveyor.latest()).evidence.behind) == HOLDERS + 1
+        world.clock.jump(UNREAD_FOR)
+        await world.clock.advance(5)
+
+        assert await censuses_after("WriteFailed") == 0

@@ -91,7 +91,8 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
     A server without a leader answers, too. Hosts, tokens and the names of auth methods also need ``acl:read``, and the settings
     of the servers need ``agent:read``.
 
-    This route never counts the holders. Their findings are a few seconds old, or up to a minute in a large fleet. To count them
+    The findings of holders come from a count in the background, and are a few seconds old, or up to a minute in a large fleet.
+    There, only the first request after an hour without any waits for a count. To count
     anew, first read ``/v1/connect/ca/holders`` at the same server.
     """
     check_ca(node, call)
