@@ -61,7 +61,7 @@ class Reads:
         for peer in self._members.peers:
             self._outbox.send(peer, ConfirmLeader(core.term(), self.last_round))
         if is_majority((), self._members.others):
-            self._finish(self.last_round, None)
+            self._finish_until(self.last_round)
 
     def confirm(self, peer: str, message: LeaderConfirmed) -> None:
         """Count the answer of a peer."""
@@ -73,8 +73,7 @@ class Reads:
             return
         asked.confirmed_by.add(peer)
         if is_majority(asked.confirmed_by, self._members.others):
-            for number in [each for each in self._rounds if each <= message.round]:
-                self._finish(number, None)  # an earlier round asked about an earlier moment
+            self._finish_until(message.round)
 
     def confirmed_after(self, number: int) -> set[str]:
         """Return the peers, listed or not, that confirmed a round after that one."""
@@ -96,6 +95,11 @@ class Reads:
         """Return whether the last round may be lost. It stays open beside the next one, because its answers may only be late."""
         last = self._rounds.get(self.last_round)
         return last is not None and last.started < self._clock.monotonic() - 2 * self._timing.heartbeat
+
+    def _finish_until(self, proven: int) -> None:
+        """End a proven round, and all earlier ones: they asked about an earlier moment."""
+        for number in [number for number in self._rounds if number <= proven]:
+            self._finish(number, None)
 
     def _give_up(self, reason: str) -> None:
         waiting, self._waiting = self._waiting, []

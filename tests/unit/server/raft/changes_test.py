@@ -579,3 +579,18 @@ def test_the_first_server_of_a_grown_cluster_does_not_start_over_after_losing_it
     lab.start("A")
     with pytest.raises(Corrupt, match="start it with -rejoin"):
         lab.run(ALONE_SECONDS / 2)
+
+
+def test_a_read_that_waits_for_the_last_peer_ends_with_its_removal():
+    lab = Lab("AB")
+    lab.elect("A")
+    lab.run(0.3)
+    appended(lab, RemoveServer("B"))
+    results = []
+    lab["A"].engine.barrier(results.append)
+    lab["A"].engine.tick()
+
+    lab.cut("B")
+    lab.run(0.25)
+
+    assert results == [None]
