@@ -63,7 +63,7 @@ from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
 from caserver.server.node.leaf_requests import LeafRequests
-from caserver.server.node.overload import Overload
+from caserver.server.node.overload import Overload, is_reissuing
 from caserver.server.node.receipts import Receipts
 from caserver.server.node.snapshots import PIECE, Backups
 from caserver.server.node.survey import Surveyor
@@ -282,7 +282,12 @@ def assemble(
         hold_timeout=config.rpc_hold_timeout,
     )
     node_gate = NodeGate(gate, log, leader, clock=clock, down_deny=config.acl.down_deny)
-    overload = Overload(clock, accessor=gate.account, has_leader=lambda: log.leadership.leader is not None)
+    overload = Overload(
+        clock,
+        accessor=gate.account,
+        has_leader=lambda: log.leadership.leader is not None,
+        is_reissuing=lambda: is_reissuing(log.state, clock.now().timestamp()),
+    )
     inventory, surveyor = Inventory(log, clock), Surveyor(log, receipts, clock)
     leaf_requests = LeafRequests(
         log,

@@ -9,7 +9,7 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import RateLimited
 from caserver.server.acl.permissions import Caller
-from caserver.server.node.overload import BURST, FULL, PLACES, Overload
+from caserver.server.node.overload import BURST, FULL, PLACES, QUEUE_TIME, Overload
 from caserver.server.node.turns import LONGEST
 from caserver.server.state.stored.acl import ANONYMOUS_ID
 from tests.testkit.doubles.fakes import ManualClock
@@ -234,3 +234,26 @@ def test_the_turns_of_an_overload_do_not_delay_the_next_one(clock: ManualClock, 
         clock.jump(BURST / 2)
 
     assert told(overload, few) == 1
+
+
+@pytest.mark.parametrize(("is_reissuing", "waiting"), [(False, FULL), (True, 200)])
+def test_after_a_rotation_as_many_leaves_may_wait_as_were_lately_issued(clock, is_reissuing, waiting):
+    overload = Overload(clock, accessor=accessor, has_leader=lambda: True, is_reissuing=lambda: is_reissuing)
+    for _ in range(200):
+        assert not is_refused(overload, "issued")
+    admitted = 0
+    for number in range(1000):
+        clock.jump(0.5 * BURST if admitted >= waiting else 0.0)
+        if overload.refuses(f"host {number}"):
+            break
+        overload.enter(f"host {number}")
+        admitted += 1
+
+    assert admitted == waiting + 2  # two more arrive during the burst
+    for number in range(12):
+        overload.leave(f"host {number}")
+    assert overload.refuses("next") != is_reissuing
+    for _ in range(int(2 * QUEUE_TIME / BURST)):
+        clock.jump(0.5 * BURST)
+        overload.refuses("next")
+    assert overload.refuses("next")
