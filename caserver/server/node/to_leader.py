@@ -7,7 +7,7 @@ wastes only a serial number, and a write carries a request ID by which the leade
 the outcome of a write stays unknown, the caller gets ``CommitUnknown``, whatever the later attempts returned.
 
 A leader that is in contact, and signs too late again and again, is overloaded. A retry would add to its work, and no other server would do
-better. So the caller gets ``RateLimited``, and keeps its connection.
+better. So the caller gets ``SlowLeader``, and keeps its connection.
 """
 
 from __future__ import annotations
@@ -58,6 +58,10 @@ _TIMEOUTS = CommitUnknown, Unavailable  # without their subclasses, which name a
 _BACKOFF = (0.05, 0.5)  # first and longest pause while the leader stays the same, in seconds
 
 _Route = tuple[str | None, bool, int, str]
+
+
+class SlowLeader(RateLimited):
+    """The leader signs too late. Unlike a signing limit, that concerns a whole request."""
 
 
 class Hop(Protocol):
@@ -121,7 +125,7 @@ class LeaderClient:
         self._rounds: dict[bool, asyncio.Task[Answer]] = {}  # reads that have not been sent yet
         self._round_locks = {False: asyncio.Lock(), True: asyncio.Lock()}
         self._unreadable: _Unreadable | None = None
-        self._late_since = self._late_at = -inf  # monotonic; the first and the last late leaves in a row
+        self._late_since = self._late_at = -inf  # monotonic; the first and the last late leaves of an overload
 
     @property
     def misunderstanding(self) -> str:
@@ -222,8 +226,9 @@ class LeaderClient:
                 )
         except Unavailable as exc:
             if type(exc) in _TIMEOUTS and self._is_in_contact(seen) and self._is_late_again(began):
-                text = f"the leader has not signed within {DROP_AFTER:g} s; try again later"
-                raise RateLimited(text, retry_after=DROP_AFTER) from exc
+                raise SlowLeader(
+                    f"the leader has not signed within {DROP_AFTER:g} s; try again later", DROP_AFTER
+                ) from exc
             raise
         return answer
 

@@ -3,6 +3,7 @@
 import asyncio
 import re
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -18,7 +19,7 @@ from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
-from caserver.server.operations.cluster import ReadAt
+from caserver.server.operations.cluster import ReadAt, ReadIndex
 from caserver.server.providers.ports import Health
 from caserver.server.raft.ports import Leadership
 from tests.features.health.site import DOWN, FORMER, METRICS, REFUSED, site_of
@@ -310,6 +311,20 @@ async def test_a_follower_that_cannot_ask_its_leader_fails():
 
         assert (await site.while_time_passes(site.of_route()))["LeaderUnreachable"] == "failure"
         assert await site.while_time_passes(site.of_metric()) == {"LeaderUnreachable": "failure"}
+
+
+async def test_the_verdict_of_a_follower_names_a_leader_that_hangs_before_the_page_gives_up():
+    async with site_of("n2") as site:
+        leader = site.world.hop.servers["n1"]
+
+        async def execute(caller, request):
+            return await (asyncio.Future() if isinstance(request, ReadIndex) else leader.execute(caller, request))
+
+        site.world.hop.servers["n1"] = SimpleNamespace(node=leader.node, execute=execute)
+        began = site.world.clock.monotonic()
+
+        assert "LeaderUnreachable" in await site.while_time_passes(site.of_route())
+        assert site.world.clock.monotonic() - began < 15
 
 
 async def test_a_leader_that_is_lost_during_a_look_is_pending(site):

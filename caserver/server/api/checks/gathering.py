@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import json
 
 from caserver.common.environment import epoch_seconds
-from caserver.errors import CaserverError, Unavailable
+from caserver.errors import CaserverError, NoLeader, Unavailable
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, Gap, LoginRisk, ManagementToken
 from caserver.server.acl.issuers.risks import stored_risks
@@ -35,7 +35,7 @@ from caserver.server.node.survey import Survey
 from caserver.server.operations.ca import Expiry, ReadCleanups, ReadForecast, ReadRevocation
 from caserver.server.operations.cluster import ReadIndex, ReadServers
 from caserver.server.operations.health import ReadCondition
-from caserver.server.operations.request import Request
+from caserver.server.operations.request import PEER_TIMEOUT, Request
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, MANAGEMENT_ID
@@ -133,7 +133,11 @@ class Gathering:
     async def _read_leader(self) -> None:
         node = self._node
         facts = self._facts
-        present = await node.leader.execute(Caller(), ReadIndex())
+        try:  # a read would wait long for a leader that hangs, and the verdict must name that in time
+            async with node.clock.timeout(node.settings().rpc_hold_timeout + PEER_TIMEOUT):
+                present = await node.leader.execute(Caller(), ReadIndex())
+        except TimeoutError:
+            raise NoLeader from None
         try:
             await reached(node, present.index)
         except Unavailable:

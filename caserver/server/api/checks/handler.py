@@ -92,8 +92,8 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
     of the servers need ``agent:read``.
 
     The findings of holders come from a count in the background, and are a few seconds old, or up to a minute in a large fleet.
-    There, only the first request after an hour without any waits for a count. To count
-    anew, first read ``/v1/connect/ca/holders`` at the same server.
+    There, only the first request after an hour without any waits for a count. For the present findings, first read
+    ``/v1/connect/ca/holders`` at the same server.
     """
     check_ca(node, call)
     tries = call.options.flag("try")

@@ -66,6 +66,7 @@ from caserver.server.api.route import LARGE_BODY_MAX
 from caserver.server.holders.identity import ledger_name
 from caserver.server.holders.receipt import RELEASE_LEVEL
 from caserver.server.holders.reported import takes_reports
+from caserver.server.node.to_leader import SlowLeader
 from caserver.server.operations.ca import (
     AbandonCleanup,
     ChangeConfiguration,
@@ -472,7 +473,7 @@ async def _sign_list(
         try:
             return [(await signing).leaf]
         except CaserverError as exc:
-            if isinstance(exc, Unavailable | ConnectDisabled) or exc.code is ErrorCode.UNKNOWN_TOKEN:
+            if isinstance(exc, Unavailable | ConnectDisabled | SlowLeader) or exc.code is ErrorCode.UNKNOWN_TOKEN:
                 raise
             return [Failure.of(exc)]
     return await signed_together(node, caller, SignLeaves(csrs, terms))

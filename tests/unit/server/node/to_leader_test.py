@@ -21,7 +21,7 @@ from caserver.errors import (
 )
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.frames import decode_request, encode_answer
-from caserver.server.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient
+from caserver.server.node.to_leader import HELD_BYTES_MAX, HELD_MAX, LeaderClient, SlowLeader
 from caserver.server.operations.ca import (
     ChangeConfiguration,
     Effect,
@@ -174,7 +174,7 @@ async def test_a_leader_that_is_late_again_is_overloaded_and_gets_no_retry(here,
 
     refusal = await outcome(node, SIGN)
 
-    assert (type(refusal), refusal.retry_after, len(script.seen)) == (RateLimited, 5, 1)
+    assert (type(refusal), refusal.retry_after, len(script.seen)) == (SlowLeader, 5, 1)
 
 
 async def test_a_single_stall_is_no_overload_however_many_leaves_it_delays() -> None:
