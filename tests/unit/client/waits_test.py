@@ -4,7 +4,10 @@ from math import inf
 
 import pytest
 
-from caserver.client.waits import Waits
+from caserver.client import feed
+from caserver.client.waits import IN_CHANGE, USUAL, Waits
+from caserver.common.holder_times import PAUSE
+from caserver.server.holders.attendance import LINGER
 
 SIGNS, POLL = {"wait": "25s", "digest": "d", "longest": "1800s"}, {"wait": "25s"}
 
@@ -126,3 +129,9 @@ def test_a_host_does_not_return_just_before_a_call_but_soon_afterwards():
     calls[0] = inf
     assert waits.plan(601, "d").parameters == POLL
     assert waits.returns(602, is_first_choice=False)
+
+
+def test_a_busy_agent_sends_its_next_query_before_the_servers_take_it_for_away():
+    rest = feed._PAUSES_FOR_REPORT * feed._PAUSE
+
+    assert PAUSE < rest < LINGER - IN_CHANGE.busy - USUAL.busy
