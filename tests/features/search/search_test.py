@@ -41,6 +41,18 @@ async def test_the_search_finds_that_level_4_forgets_a_host_that_is_cut_off():
 
 
 @pytest.mark.slow
+async def test_level_4_remembers_a_host_that_only_the_ledger_knew_at_its_withdrawal():
+    world = await World.at_level(4)
+    for name in ("front goes away", "records are lost", "revoke by hand", "-force"):
+        await EVENTS[name].happen(world)
+        await world.rest()
+
+    holders = await world.cluster.get(f"{CA}/holders")
+
+    assert "host front-1" in [holder["Holder"] for holder in holders["CutOff"]["Named"]]
+
+
+@pytest.mark.slow
 async def test_a_rewound_world_goes_on_like_one_without_the_detour():
     async def live(world, *story):
         for name in story:
