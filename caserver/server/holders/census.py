@@ -10,6 +10,7 @@ from math import ceil, inf
 from typing import Protocol
 
 from msgspec import field
+from msgspec.structs import replace
 
 from caserver.common import notes
 from caserver.common.note_codes import NoteCode
@@ -76,13 +77,18 @@ class Census(Doubts):
         """The least seconds until the next census of this size."""
         return min(max(len(self.holdings) / _HOLDERS_PER_SECOND, self.receipts / _RECEIPTS_PER_SECOND), _PAUSE_MAX)
 
-    def note_move(self, holding: Holding, at: int) -> None:
-        """Note that a holder has come to the active root after this census."""
-        behind = self.behind.get(holding.service, {})
-        if behind.pop(holding.name, None) is not None:
-            self.moved_at[holding.service] = max(at, self.moved_at.get(holding.service, 0))
-        if not behind:
-            self.behind.pop(holding.service, None)
+    def after_moves(self, moved: Collection[Holding]) -> Census:
+        """Return the census after these holders have reported that they have come to the active root."""
+        services = {holding.service for holding in moved}
+        behind = self.behind | {service: dict(self.behind.get(service, {})) for service in services}
+        moved_at = dict(self.moved_at)
+        for holding in moved:
+            if behind[holding.service].pop(holding.name, None) is not None:
+                moved_at[holding.service] = max(holding.reports[0].moved_at, moved_at.get(holding.service, 0))
+        for service in services:
+            if not behind[service]:
+                del behind[service]
+        return replace(self, behind=behind, moved_at=moved_at)
 
     def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves under former roots that a service uses, or may use."""

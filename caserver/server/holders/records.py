@@ -228,11 +228,11 @@ class Records(ABC):
         return reissued_leaves(state, receipts, tallied=tallied, servers=servers, now=epoch_seconds(self._clock))
 
     def window(self, state: CAState, leaves: int | None = None) -> float:
-        """Return the seconds over which leaves are replaced. Cheap: while the roots stay, it may lag a little.
+        """Return the seconds over which leaves are replaced. Cheap: while the active root stays, it may lag a little.
 
         ``leaves`` is a recent result of ``reissued``, which saves a count.
         """
-        occasion = state.roots_index, state.restored_index, epoch_seconds(self._clock) // HOUR
+        occasion = state.active_root and state.active_root.id, state.restored_index, epoch_seconds(self._clock) // HOUR
         changes, (counted_for, counted_at, _) = self._added + state.index, self._counted
         size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
         if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:

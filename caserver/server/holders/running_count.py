@@ -1,8 +1,11 @@
 """Keeps the evidence of a census up to date as records arrive, so that a report costs the same in any fleet.
 
-A follower (``Evidence.followers``) that reports the goal or a failure is judged again, alone. Any other record that can change a
-finding is news, and ends the count; so does that failure. This misses what only time changes, and what other servers have not passed on yet. So the count may
-show progress and say "not yet", but only a census permits a step.
+A follower (``Evidence.followers``) that reports the goal or a failure is judged again, alone. A failure is also news, like any
+other record that can change a finding, and news end the count. A large fleet always has some news, so while followers are left,
+only a failure that is not shown yet and the edit of an operator are urgent.
+
+The count misses what only time changes, and what other servers have not passed on yet. So it may show progress and say "not yet",
+but only a census permits a step, or says that all holders have moved.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from caserver.server.state.stored.model import CAState
 
 _HOLDERS_PER_SECOND = 100  # that let a count last a second longer; a census of fewer holders costs almost nothing
 _LASTS_MAX = 60  # seconds
+_PATIENCE = 4  # news that are not urgent wait this many times as long
 _AT_ONCE = 300  # records; each step also copies the lists of the evidence
 
 _Process = tuple[str, str, str]  # service, holder and reporter
@@ -56,37 +60,51 @@ class RunningCount:
         now: float,
         lasts: float,
     ) -> None:
-        """The arguments are those of ``weigh``, and its result. ``census`` is updated in place.
+        """The arguments are those of ``weigh``, and its result.
 
         Without news, the count ``lasts`` so many seconds.
         """
         self.evidence = evidence
         self.has_news = False
+        self.is_urgent = False
         self.goal = goal
         self.pause = census.pause
-        self._census = replace(census, holdings=[])  # they would stay in memory; the dictionaries are shared
+        self.census = replace(census, holdings=[])  # they would stay in memory
         self._timing = timing
         self._going = going
         self._number = census.number
         self._unread = deque[Receipt | Reported]()
         self._earliest = now + int(self.pause)
+        self._patient_until = now + _PATIENCE * int(self.pause)
         self._until = max(self._earliest, now + min(lasts, census.presence_lasts))
         self._acl_index = state.acl.index
         self._edits = state.edits
-        self._followers = {_process(holding.reports[0]): (holding, finding) for holding, finding in evidence.followers}
         self._accounts = {account: _standing(state, account) for account in _accounts(census, evidence)}
+        self._followers = {
+            _process(holding.reports[0]): (holding, finding)
+            for holding, finding in evidence.followers
+            if not (self._accounts and holding.holder.owner in self._accounts)
+        }
         self._others = {holding.holder for holding in census.holdings if not holding.host_id}
+
+    @property
+    def has_followers(self) -> bool:
+        """Whether the count still waits for the report of a follower."""
+        return bool(self._followers)
 
     def holds(self, now: float) -> bool:
         """Return whether the next census can wait, as far as ``following`` has seen."""
-        return now < (self._earliest if self.has_news else self._until)
+        if self.is_urgent or (self.has_news and not self._followers):
+            return now < self._earliest
+        return now < self._until and not (self.has_news and now >= self._patient_until)
 
     def following(self, state: CAState, records: Records) -> Steps[None]:
         """Take the records that have arrived. The goal must still be the same."""
         self._unread += records.after(self._number)
         contacts = records.contacts_after(self._number)
         self._number = records.number
-        self.has_news = self.has_news or self._changes_presence(contacts) or self._is_edited(state)
+        self.is_urgent = self.is_urgent or self._is_edited(state)
+        self.has_news = self.has_news or self.is_urgent or self._changes_presence(contacts)
         while self._unread:
             self._take(state, [self._unread.popleft() for _ in range(min(len(self._unread), _AT_ONCE))])
             yield
@@ -94,9 +112,11 @@ class RunningCount:
     def _take(self, state: CAState, arrived: Iterable[Receipt | Reported]) -> None:
         changed = list[Holding]()
         ended = list[FullFinding]()
+        moved = list[Holding]()
         for record in arrived:
             if not (isinstance(record, Reported) and _process(record) in self._followers):
                 self.has_news = self.has_news or self._is_news(state, record)
+                self.is_urgent |= isinstance(record, Reported) and record.obstacle in FAILURES
                 continue
             self.has_news = self.has_news or _is_trouble(state, record)
             has_moved = self.goal.lacking(record) is None
@@ -105,19 +125,19 @@ class RunningCount:
                 process = replace(holding.processes[0], report=record)
                 changed.append(replace(holding, reports=(record,), processes=(process,), last_contact=record.seen_at))
                 ended.append(finding)
-                if has_moved:
-                    self._census.note_move(holding, record.moved_at)
+                moved += changed[-1:] if has_moved else []
         if changed:
             timing = replace(
                 self._timing, now=max(holding.last_contact for holding in changed)
             )  # old obstacles do not count
             anew = weigh(state, Census(holdings=changed), self.goal, timing, going=self._going)
             self.evidence = self.evidence.revised(ended, anew)
+            self.census = self.census.after_moves(moved)
 
     def _is_news(self, state: CAState, record: Receipt | Reported) -> bool:
         """Return whether a receipt or report can add a finding, or end one."""
         holder = read_holder(record.holder)
-        if holder.owner in self._accounts or record.service in self._census.unknown:
+        if holder.owner in self._accounts or record.service in self.census.unknown:
             return True
         if isinstance(record, Reported):
             return _is_trouble(state, record) or self.goal.lacking(record) is not None
@@ -132,7 +152,7 @@ class RunningCount:
             if record.left_at or holder.owner in self._accounts:
                 return True
             if holder.host_id:
-                self._census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
+                self.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
         return False
 
     def _is_edited(self, state: CAState) -> bool:

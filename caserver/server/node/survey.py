@@ -1,8 +1,8 @@
 """The holders as every signal shows them: commands, metrics and the page.
 
 A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
-findings (``holders.running_count``). Renewals, logins and the moves of healthy holders cannot. The route of the verdict reads only
-the kept survey, which ``Surveyor.run`` renews.
+findings (``holders.running_count``). Renewals, logins and the moves of healthy holders cannot. The route of the verdict reads
+the survey that ``Surveyor.run`` keeps.
 """
 
 from __future__ import annotations
@@ -110,13 +110,14 @@ class Survey(Struct, frozen=True, dict=True):
         kinds = ([each for each in kind if search in each.service][:most] for kind in (self.failing, self.at_risk))
         return [*dict.fromkeys(each for kind in kinds for each in kind)]
 
-    def with_evidence(self, evidence: Evidence, now: int) -> Survey:
+    def followed(self, count: RunningCount, now: int) -> Survey:
         """Return the survey after some followers have moved."""
+        evidence = count.evidence
         left = set(evidence.findings) if self.risks else set()
         found = {finding: risk for finding, risk in self.risks.items() if finding in left}
         passed = max(0, now - self.timing.now)
         timing = replace(self.timing, now=now, age=self.timing.age + passed, waited=self.timing.waited + passed)
-        return Survey(self.census, evidence, timing, found, self.reissued)
+        return Survey(count.census, evidence, timing, found, self.reissued)
 
     def says_the_same(self, other: Survey) -> bool:
         """Return whether both name the same holders for the same reasons."""
@@ -139,6 +140,7 @@ class _Kept(Struct):
     roots: object  # ``_roots`` at the time of the census
     number: int  # of the last receipt or report that was looked at
     edits: object
+    had_followers: bool
 
 
 class Surveyor:
@@ -249,12 +251,14 @@ class Surveyor:
         count = kept.count
         if kept.occasion != self._occasion() or not count.holds(self._clock.monotonic()):
             return False
-        count.has_news = count.has_news or self._has_lost_grant(kept)
+        count.is_urgent = count.is_urgent or self._has_lost_grant(kept)
         await in_turns(self._clock, count.following(self._log.state, self._receipts))
+        if kept.had_followers and not count.has_followers:  # only a census may say that all have moved
+            return False
         self._note_contacts(self._receipts.after(kept.number))
         kept.number = self._receipts.number
         if count.evidence is not kept.survey.evidence:
-            kept.survey = kept.survey.with_evidence(count.evidence, epoch_seconds(self._clock))
+            kept.survey = kept.survey.followed(count, epoch_seconds(self._clock))
             self.edition += 1
         return count.holds(self._clock.monotonic())
 
@@ -292,7 +296,7 @@ class Surveyor:
         lasts = _lasts(survey, len(census.holdings))
         count = RunningCount(state, census, evidence, goal, timing, now=self._clock.monotonic(), lasts=lasts)
         roots = _roots(state, self._log.leadership)
-        self._kept = _Kept(survey, count, self.taken, occasion, roots, census.number, state.edits)
+        self._kept = _Kept(survey, count, self.taken, occasion, roots, census.number, state.edits, count.has_followers)
         return self._kept
 
 
@@ -317,7 +321,7 @@ def _note_report(known: _Reports, report: Reported) -> None:
 
 
 def _is_under_way(count: RunningCount) -> bool:
-    return bool(count.evidence.followers) and not count.has_news
+    return count.has_followers and not count.has_news
 
 
 def _roots(state: CAState, _leadership: Leadership) -> object:
@@ -335,10 +339,11 @@ def _since_last_change(state: CAState, now: int) -> int | None:
 
 def _lasts(survey: Survey, holders: int) -> float:
     timing, census = survey.timing, survey.census
-    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
-        return lasts_in_change(holders, timing)
     if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
         return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has
+    lasts = LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
     if census.unknown or census.unlisted:
-        return LASTS_IN_DOUBT
-    return LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
+        lasts = LASTS_IN_DOUBT
+    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
+        return min(lasts, lasts_in_change(holders, timing))
+    return lasts

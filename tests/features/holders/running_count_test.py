@@ -6,6 +6,7 @@ import pytest
 
 from caserver.common.environment import epoch_seconds
 from caserver.common.long_work import at_once
+from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.reported import GRACE, Goal
 from caserver.server.holders.running_count import RunningCount, lasts_in_change
@@ -16,14 +17,15 @@ from tests.testkit.api.revoking import read
 LONG = 1000  # seconds
 
 
-async def counted(fleet):
-    """Take a census, and return it with its running count."""
+async def counted(fleet, *, receipts=0):
+    """Take a census, and return its running count."""
     state = fleet.state
     census = await fleet.world.node.receipts.census(state, always=True)
+    census.receipts = receipts
     goal = Goal.of_today(state)
     timing = Timing.of(state, epoch_seconds(fleet.world.clock), 30)
     evidence = weigh(state, census, goal, timing)
-    return census, RunningCount(state, census, evidence, goal, timing, now=0.0, lasts=LONG)
+    return RunningCount(state, census, evidence, goal, timing, now=0.0, lasts=LONG)
 
 
 def holds(fleet, count, now=0.0):
@@ -40,12 +42,13 @@ def healthy(evidence):
     return numbers, evidence.serves_bundle, named(evidence.unverified)
 
 
-def facts(census, evidence):
+def facts(count):
     """Return what a count knows as well as a census. It does not notice new holders that are healthy, or deleted ones."""
+    evidence = count.evidence
     return (
         (evidence.moving, evidence.moving_reporters, evidence.awaited, evidence.unsure),
         [named(findings) for findings in (evidence.findings, evidence.blockers, evidence.away)],
-        {service: set(holders) for service, holders in census.behind.items()},
+        {service: set(holders) for service, holders in count.census.behind.items()},
     )
 
 
@@ -71,7 +74,7 @@ async def order_without_reporting(fleet, agent):
 async def go_away(fleet, agent):
     agent.is_running = False
     fleet.connect()
-    await fleet.world.clock.advance(16)
+    await fleet.world.clock.advance(LINGER)
     fleet.world.node.receipts.presence.close_lapsed()
 
 
@@ -101,7 +104,7 @@ async def rotated_fleet(fleet, hosts):
 async def test_the_count_follows_the_moves_of_healthy_holders_to_the_end():
     async with led_fleet() as fleet:
         agents = await rotated_fleet(fleet, 3)
-        census, count = await counted(fleet)
+        count = await counted(fleet)
         assert count.evidence.awaited == 3
 
         for agent in agents:
@@ -109,11 +112,11 @@ async def test_the_count_follows_the_moves_of_healthy_holders_to_the_end():
                 agent.extra["ServesBundle"] = agent.extra.get("ServesBundle") or move == "follow"
                 await MOVES[move](fleet, agent)
                 assert holds(fleet, count)
-                fresh, exact = await counted(fleet)
-                assert facts(census, count.evidence) == facts(fresh, exact.evidence)
+                exact = await counted(fleet)
+                assert facts(count) == facts(exact)
                 assert healthy(count.evidence) == healthy(exact.evidence)
 
-        assert (count.evidence.awaited, count.evidence.followers, census.moved_at) == (0, [], fresh.moved_at)
+        assert (count.evidence.awaited, count.has_followers, count.census.moved_at) == (0, False, exact.census.moved_at)
         assert not holds(fleet, count, LONG)
 
 
@@ -122,7 +125,7 @@ async def test_the_count_follows_the_moves_of_healthy_holders_to_the_end():
 async def test_any_other_change_of_a_holder_is_news(event, has_moved):
     async with led_fleet() as fleet:
         agent, _ = await rotated_fleet(fleet, 2)
-        _, count = await counted(fleet)
+        count = await counted(fleet)
         if has_moved:
             await agent.follow()
         assert holds(fleet, count)
@@ -136,13 +139,13 @@ async def test_any_other_change_of_a_holder_is_news(event, has_moved):
 async def test_the_failure_of_a_follower_shows_before_the_next_census(obstacle):
     async with led_fleet() as fleet:
         agent, _ = await rotated_fleet(fleet, 2)
-        census, count = await counted(fleet)
+        count = await counted(fleet)
 
         await agent.report(Obstacle=obstacle)
 
         assert (holds(fleet, count), count.evidence.findings[0].reason) == (False, obstacle)
-        fresh, exact = await counted(fleet)
-        assert facts(census, count.evidence) == facts(fresh, exact.evidence)
+        exact = await counted(fleet)
+        assert facts(count) == facts(exact)
 
 
 @pytest.mark.parametrize("has_failed", [False, True])
@@ -151,11 +154,30 @@ async def test_the_deletion_of_an_awaited_host_is_news(has_failed):
         (agent,) = await rotated_fleet(fleet, 1)
         if has_failed:
             await fail(fleet, agent)
-        _, count = await counted(fleet)
+        count = await counted(fleet)
 
         await delete(fleet, agent)
 
         assert (fleet.state.acl.host(agent.id), holds(fleet, count)) == (None, False)
+
+
+@pytest.mark.parametrize(
+    ("event", "has_moved", "seconds"),
+    [("fail", True, 5), ("delete", False, 5), ("fail", False, 20), ("go away", False, 20)],
+)
+async def test_only_urgent_news_cause_a_census_soon_while_followers_are_left(event, has_moved, seconds):
+    async with led_fleet() as fleet:
+        agent, other = await rotated_fleet(fleet, 2)
+        count = await counted(fleet, receipts=50_000)  # such a census is followed by a pause of 5 s
+        if has_moved:
+            await agent.follow()
+
+        await NEWS[event](fleet, agent)
+
+        assert [holds(fleet, count, now) for now in (seconds - 1, seconds)] == [True, False]
+        await other.follow()
+        await agent.follow()
+        assert not holds(fleet, count, 5)
 
 
 async def test_one_report_does_not_count_for_a_holder_with_two_agents():
@@ -164,7 +186,7 @@ async def test_one_report_does_not_count_for_a_holder_with_two_agents():
         await fleet.sibling(agent, "1")
         fleet.connect()
         read(await put(fleet.world, "/v1/connect/ca/rotate"))
-        _, count = await counted(fleet)
+        count = await counted(fleet)
 
         await agent.follow()
 
@@ -178,20 +200,20 @@ async def test_a_count_without_news_says_what_a_census_says(seed):
     events = [*MOVES.values()] * 4 + [*NEWS.values(), repair, repair]
     async with led_fleet() as fleet:
         agents = await rotated_fleet(fleet, 5)
-        census, count = await counted(fleet)
+        count = await counted(fleet)
         for _ in range(25):
             agent = chance.choice(agents)
             event = chance.choice(events)
             await event(fleet, agent)
             if event in {delete, go_away}:
                 agents.remove(agent)
-            fresh, exact = await counted(fleet)
+            exact = await counted(fleet)
             if not agents:
                 break
             if holds(fleet, count):
-                assert facts(census, count.evidence) == facts(fresh, exact.evidence)
+                assert facts(count) == facts(exact)
             else:
-                census, count = fresh, exact
+                count = exact
 
 
 @pytest.mark.parametrize(

@@ -221,6 +221,44 @@ async def test_the_signals_follow_a_rotation_without_a_census():
         assert (await crowd.fleet.survey())["Failing"] == SERVICES
 
 
+async def test_only_a_census_says_that_all_have_moved():
+    async with crowded() as crowd:
+        world = crowd.fleet.world
+        read(await put(world, "/v1/connect/ca/rotate"))
+        await crowd.fleet.holders[0].follow()
+        await crowd.follow(*range(1, AGENTS))
+        await crowd.fleet.survey()
+        before = world.node.surveyor.taken
+
+        await crowd.follow(0)
+        rotation = read(await get(world, "/v1/connect/ca/status"))["Rotation"]
+
+        assert (rotation["Moved"], world.node.surveyor.taken) == (rotation["Services"], before + 1)
+
+
+async def test_only_a_census_starts_the_settle_time():
+    async with crowded() as crowd:
+        await crowd.fleet.finish(host="stolen", settle="20s")
+        await crowd.follow()
+        await crowd.look()
+        await crowd.follow(*range(AGENTS))
+        await crowd.look(is_read=True)
+        crowd.fleet.world.clock.jump(5)
+
+        waits = (await crowd.look()).report.details.waits
+
+        assert [wait.seconds for wait in waits] == [20]
+
+
+async def test_a_caller_that_takes_the_steps_always_reads_that_it_may_go_on():
+    async with revoking() as crowd:
+        await crowd.follow(*range(AGENTS))
+
+        for _ in range(4):
+            await crowd.fleet.world.clock.advance(2)
+            assert (await crowd.fleet.status())["MayWithdraw"]
+
+
 async def test_the_background_counts_a_large_fleet_only_while_somebody_reads_the_result():
     async with crowded() as crowd, Supervisor().running("survey", crowd.fleet.world.node.surveyor.run):
         world = crowd.fleet.world

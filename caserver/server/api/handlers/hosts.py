@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import epoch_seconds
 from caserver.common.join_string import JoinString
+from caserver.common.long_work import Steps, in_turns
 from caserver.common.text.fields import Secret
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import codes_of, decode, instant
@@ -33,7 +34,7 @@ from caserver.server.state.views.contacts import is_shared, is_silent, silence_d
 
 LISTED = 15  # hosts in the status
 _ID_PART = 8  # characters from which a search looks into IDs; many of them contain a word like "db"
-_AT_ONCE = 500  # hosts; a few milliseconds of work
+_AT_ONCE = 100  # hosts in one step
 
 
 async def create_join_token(node: NodeView, call: Call) -> Reply:
@@ -129,6 +130,10 @@ async def get_hosts_status(node: NodeView, call: Call) -> Reply:
 
 async def status_of(node: NodeView, acl: ACLState, survey: Survey, search: str = "") -> HostsStatus:
     """Build the document."""
+    return await in_turns(node.clock, _counting_hosts(node, acl, survey, search))
+
+
+def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) -> Steps[HostsStatus]:
     failing, at_risk = ({each.host_id for each in kind} - {""} for kind in (survey.failing, survey.at_risk))
     now = epoch_seconds(node.clock)
     found = []
@@ -141,7 +146,7 @@ async def status_of(node: NodeView, acl: ACLState, survey: Survey, search: str =
             rank = *(not need for need in needs), "vanished" in facts, "silent" not in facts, not host.name
             found.append((rank, host.name or "", host.id, host.credential))
         if counts["joined"] % _AT_ONCE == 0:
-            await node.clock.sleep(0)
+            yield
     return HostsStatus(
         time=instant(now),
         joined=counts["joined"],

@@ -197,7 +197,8 @@ class Revocations:
     async def _recent_look(self) -> Look:
         look = self._kept_look()
         if look is None or self._clock.monotonic() - look.at > 2 * self._pause():
-            return await self._look(Revoke(None), is_read=True)
+            # A caller that takes the steps waits for ``may_withdraw``, which needs a census.
+            return await self._look(Revoke(None), is_read=_needs_no_caller(self._log.state, self._log.leadership))
         return look
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:

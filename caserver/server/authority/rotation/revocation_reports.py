@@ -32,7 +32,7 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import course_of, deliveries, is_held
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
-_RUNNING_SHARE = 0.1  # of the pause between two censuses; a look without one costs far less
+_RUNNING_SHARE = 0.2  # of the pause between two censuses; a look without one costs far less
 
 
 class Look(Struct, frozen=True):
@@ -156,8 +156,9 @@ class Observer:
         return bool(revocation and (revocation.is_open is False or revocation == self.ended))
 
     def _window(self, state: CAState) -> float:
-        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a step."""
-        if self._leaves[0] != (occasion := occasion_of(state)):
+        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a rotation."""
+        occasion = state.active_root and state.active_root.id, state.revocation and state.revocation.stolen
+        if self._leaves[0] != occasion:
             self._leaves = occasion, self._reissued(state)
         return urgent_window(state, self._leaves[1])
 
