@@ -14,8 +14,9 @@ A host starts when an earlier one has its leaf, as in a rollout. If thousands st
 the slower side. --slow-leader starves only the leader, and only during the revocation; the hosts should keep their connections.
 
 A revocation lasts until the command has ended and each host has the trust bundle without the old roots. Afterwards, an
-operator watches the resting fleet at the leader: with `status`, the requests of the page, and scrapes. Meanwhile a client sends
-one trivial request after the other, and its longest wait shows for how long the leader's event loop was held.
+operator looks at the leader with `status`, the requests of the page, and scrapes: first at rest, then after a rotation that no
+host follows. Meanwhile a client sends one trivial request after the other, and its longest wait shows for how long the leader's
+event loop was held. In the earlier phases, nobody reads the health of the cluster.
 
 "cpu" is the processor time of all servers, "leader" that of the leader's main thread, and "hosts cpu" that of the simulated
 hosts on the same machine. "MB" is the peak memory of the largest server. "KB" is the traffic of the hosts, with the headers of
@@ -32,6 +33,7 @@ import math
 import multiprocessing
 import os
 import re
+import signal
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -54,7 +56,7 @@ from scripts.benchmarks.fleet_leader import longest_holds, main_thread_seconds, 
 from scripts.benchmarks.fleet_servers import Shared
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
-from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, free_ports
+from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
 
 PER_PROCESS = 5000  # hosts of the largest size; each has one connection, and up to six after a failure
 SAMPLE = 50  # leaves of each process and phase
@@ -152,6 +154,11 @@ class Fleet:
         for pipe in self._pipes:
             pipe.recv()
 
+    def suspend(self) -> None:
+        """Stop the hosts for good, and keep their connections."""
+        for pid in self._pids:
+            os.kill(pid, signal.SIGSTOP)
+
     def measure(self, begin: Callable[[], object], *, new_leaves: bool, starts_hosts: bool = False) -> Phase:
         """Call ``begin``, and wait until each host has a new leaf of the active root, if it needs one."""
         began, cpu, hosts_cpu = time.monotonic(), processor_seconds(self._servers), processor_seconds(self._pids)
@@ -177,6 +184,25 @@ class Fleet:
         }
         check_certificates([(pem, {key}) for pem, key in leaves], active)
         return phase
+
+
+def rotate(leader: Node) -> None:
+    """Begin a rotation."""
+    leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json()
+
+
+def show_holds(release: Release, leader: Node, fleet: Fleet) -> None:
+    """Print for how long an operator holds the loop of the leader. This ends the hosts."""
+
+    def show(situation: str) -> None:
+        holds = ", ".join(f"{name} {1000 * seconds:.0f} ms" for name, seconds in longest_holds(release, leader).items())
+        print(f"Longest hold of the leader's loop {situation}: {holds}; target: at most 100 ms", flush=True)
+
+    show("at rest")
+    fleet.suspend()
+    rotate(leader)
+    time.sleep(_SETTLING)
+    show("with all hosts behind")
 
 
 def peak(pid: int) -> float:
@@ -242,15 +268,14 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
         if options.idle_only:
             return phases
         window = min(float(leader.get(ROOTS).headers["x-caserver-reissue-window"]), options.window)
-        rotated = fleet.measure(lambda: leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json(), new_leaves=True)
+        rotated = fleet.measure(partial(rotate, leader), new_leaves=True)
         show("rotation", rotated, window)
         time.sleep(min(PAUSE, options.seconds))  # the last run of a command must not delay the next one
         revoking = partial(revoke, release, leader, stolen_host(leader))
         with starved(leader, options.slow_leader):
             show("revocation", fleet.measure(revoking, new_leaves=True))
         print(f"    {phases['revocation'].seconds / rotated.seconds:.2f} times the rotation")
-        holds = ", ".join(f"{name} {1000 * seconds:.0f} ms" for name, seconds in longest_holds(release, leader).items())
-        print(f"Longest hold of the leader's loop: {holds}; target: at most 100 ms")
+        show_holds(release, leader, fleet)
     return phases
 
 

@@ -46,13 +46,16 @@ class Release:
         """Whether it is the former release."""
         return self.name == FORMER_NAME
 
-    def run(self, *arguments: str, at: Node | None = None) -> str:
-        """Run a command of this release, as the operator of a server, and return what it prints."""
+    def run(self, *arguments: str, at: Node | None = None, has_verdict: bool = False) -> str:
+        """Run a command of this release, as the operator of a server, and return what it prints.
+
+        With ``has_verdict``, a finding may change the exit code. Then only an error message shows a failure.
+        """
         environ = {**os.environ, **self.variables}
         environ |= {"CONSUL_HTTP_ADDR": at.url, "CONSUL_HTTP_TOKEN": MANAGEMENT} if at else {}
         command = [sys.executable, "-m", "caserver", *arguments]
         done = subprocess.run(command, env=environ, capture_output=True, text=True, timeout=COMMAND_MAX, check=False)
-        if done.returncode:
+        if done.returncode and (done.stderr or not has_verdict):
             raise Failed(f"caserver {' '.join(arguments)} has failed: {done.stdout}{done.stderr}")
         return done.stdout
 

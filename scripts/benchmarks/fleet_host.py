@@ -113,7 +113,7 @@ class Host:
         if not shared.is_former:
             self._ca.presence = {effect_report.REPORTER: self._reporter}
         self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._has_reported = asyncio.Event()
+        self._has_called = asyncio.Event()
         self._body, self._active, self._reports = b"", "", ""
         self._leaf: _Leaf | None = None
         # Monotonic times of the next calls.
@@ -225,8 +225,8 @@ class Host:
             if self._ca.waits.until_call(time.monotonic()) > feed._PAUSE:
                 return
         if not self._shared.is_former and self._order_at > time.monotonic():
-            self._has_reported.clear()
-            await _wait(self._has_reported, time.monotonic() + (feed._PAUSES_FOR_REPORT - feed._PAUSES) * feed._PAUSE)
+            self._has_called.clear()
+            await _wait(self._has_called, time.monotonic() + (feed._PAUSES_FOR_REPORT - feed._PAUSES) * feed._PAUSE)
 
     async def _renew(self) -> None:
         plan = Service()
@@ -235,7 +235,10 @@ class Host:
             await self._has_roots.wait()
             if self._login_at <= time.monotonic():
                 await self._log_in()
+                if self._report_at == inf:
+                    self._has_called.set()
             if self._order_at <= time.monotonic():
+                self._has_called.set()
                 try:
                     await self._order()
                     plan = Service()
@@ -277,7 +280,7 @@ class Host:
             if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
                 reported = loaded, await self._report(loaded, reported[1] if reported else "")
             self._report_at = inf
-            self._has_reported.set()
+            self._has_called.set()
             if leaf is not counted and (self._orders or is_last):
                 counted = leaf
                 received.put_nowait((leaf.pem, public_key_der(leaf.key.public_key())))

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -60,12 +60,8 @@ def starved(node: Node, share: float) -> Iterator[None]:
 
 def longest_holds(release: Release, leader: Node) -> dict[str, float]:
     """Return the longest wait of a trivial request in seconds, while an operator looks at the leader in each way."""
-
-    def status() -> None:
-        with suppress(Failed):  # a finding changes the exit code, but not the work
-            release.run("status", at=leader)
-
-    looks: dict[str, Callable[[], None]] = {
+    status = partial(release.run, "status", at=leader, has_verdict=True)
+    looks: dict[str, Callable[[], object]] = {
         "status": status,
         "page": partial(_read, leader, _PAGE),
         "scrape": partial(_read, leader, _SCRAPE),
@@ -79,7 +75,7 @@ def _read(node: Node, paths: Sequence[str]) -> None:
             raise Failed(f"{path} has the status {status}")  # the former release lacks a route
 
 
-def _longest_wait(node: Node, look: Callable[[], None]) -> float:
+def _longest_wait(node: Node, look: Callable[[], object]) -> float:
     longest = 0.0
     with ThreadPoolExecutor(1) as pool, closing(node.connection(60)) as connection:
         looks = [pool.submit(look) for _ in range(_REPETITIONS)]

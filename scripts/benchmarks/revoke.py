@@ -67,7 +67,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of this benchmark."""
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default 3")
     parser.add_argument("--kind", choices=KINDS, action="append", help="repeatable; default all")
-    parser.add_argument("--former", action="store_true", help="also measure release 0.3.0, in alternation")
+    parser.add_argument("--former", action="store_true", help="also measure release 0.4.0, in alternation")
 
 
 def run(options: argparse.Namespace) -> None:
@@ -78,9 +78,8 @@ def run(options: argparse.Namespace) -> None:
     try:
         with releases(with_former=options.former, changed={}) as installed:
             for kind in kinds:
-                compared = installed[:1] if kind == "check" else installed  # release 0.3.0 has no check
-                rounds = [[measure(release, kind) for release in compared] for _ in range(max(1, options.rounds))]
-                for release, times in zip(compared, zip(*rounds, strict=True), strict=True):
+                rounds = [[measure(release, kind) for release in installed] for _ in range(max(1, options.rounds))]
+                for release, times in zip(installed, zip(*rounds, strict=True), strict=True):
                     spread = f"{fmean(times):.1f} s ({min(times):.1f} to {max(times):.1f})"
                     print(f"{kind:<7}{release.name:<14}{spread}" + (f"; target {TARGET} s" if kind == "check" else ""))
     except Failed as exc:

@@ -80,7 +80,7 @@ def test_every_host_of_a_fleet_gets_its_leaves_with_this_release_and_the_former_
     ours, theirs = (line.split() for line in printed.splitlines() if line.startswith("rotation  "))
     assert (ours[-1], theirs[-1]) == ("5", "5")  # reports
     assert "0.4.0, 5 hosts; csr_max_per_second = 300" in printed
-    assert printed.count("Longest hold of the leader's loop: status ") == 2
+    assert printed.count("Longest hold of the leader's loop ") == 4
     assert printed.splitlines()[-1].endswith("at most 1.1")
 
 
