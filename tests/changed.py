@@ -62,7 +62,7 @@ TESTS = {
     "caserver/*device* caserver/*/inheritance.py caserver/*/needed_keys.py caserver/*hsm* scripts/opencryptoki": _HSM,
     "caserver/server/providers/*": "contract/server/providers/providers*",
     "caserver/server/api/*": "contract/server/api cluster/edge* cluster/ca_status* e2e/stock_consul* e2e/reverse_proxy*",
-    "caserver/server/node/*": f"{_CLUSTERS} cluster/busy* cluster/nodes* fault/leader*",
+    "caserver/server/node/* caserver/*/dead_links.py": f"{_CLUSTERS} fault/forwarding* cluster/busy* cluster/nodes* fault/leader*",
     "caserver/server/daemon/* caserver/server/config/*": "cluster/saved_files* cluster/chosen_domain* fault/stop*",
     "caserver/health/* caserver/server/api/checks/* caserver/*/conditions.py caserver/*/signing_trials.py": (
         "cluster/doctor* fault/health*"
