@@ -24,8 +24,8 @@ AGENT_SETTINGS = (
     Setting("jwt_file", "A file that contains this JWT, instead of `jwt_command`. The flag is `-jwt-file`."),
     Setting(
         "servers",
-        "The addresses of the servers. The workload agent uses one server, and changes to the next server when that "
-        "one fails.",
+        "The addresses of the servers. The workload agent uses one server. Each agent has its own random order: it changes "
+        "to its next server after a failure, and returns to its first one after 10 to 30 minutes.",
         otherwise="after a join, the servers of the cluster; otherwise `CASERVER_HTTP_ADDR`",
         shape=Shape.LIST,
     ),
