@@ -13,7 +13,7 @@ Steps = Generator[None, None, T]
 
 # Least and most seconds of a slice. A request needs several turns of the loop, so longer slices would delay clients.
 SLICE = 0.008
-SLICE_MAX = 0.03
+SLICE_MAX = 0.02
 
 
 async def in_turns(clock: Clock, steps: Steps[T]) -> T:
@@ -24,6 +24,18 @@ async def in_turns(clock: Clock, steps: Steps[T]) -> T:
     """
     was_collecting = gc.isenabled()
     gc.disable()
+    began = clock.monotonic()
+    try:
+        result = await _sliced(clock, steps)
+        if clock.monotonic() - began >= SLICE:  # otherwise the next work of the caller would add to the last slice
+            await clock.sleep(0)
+        return result
+    finally:
+        if was_collecting:
+            gc.enable()
+
+
+async def _sliced(clock: Clock, steps: Steps[T]) -> T:
     ends_at = clock.monotonic() + SLICE
     try:
         while True:
@@ -35,9 +47,6 @@ async def in_turns(clock: Clock, steps: Steps[T]) -> T:
     except StopIteration as end:
         result: T = end.value
         return result
-    finally:
-        if was_collecting:
-            gc.enable()
 
 
 def at_once(steps: Steps[T]) -> T:

@@ -38,7 +38,7 @@ def reissued_leaves(state: CAState, receipts: Sequence[Receipt], *, tallied: int
     # Pods renew at their own times.
     replaced = [each for each in receipts if each.not_after > now and not isinstance(each, PodReceipt)]
     held = yield from _held_leaves(state, replaced)
-    known = _of_holders(held) + _of_caches(replaced, servers)
+    known = (yield from _of_holders(held)) + _of_caches(replaced, servers)
     # A cached leaf also has a receipt without a holder, and counts only by that one.
     seen = sum(not (each.holder and each.cache) for each in receipts)
     return _with_unknown(state, known, with_receipts=max(seen, tallied), servers=servers)
@@ -76,10 +76,12 @@ def _with_unknown(state: CAState, known: int, *, with_receipts: int, servers: in
     return max(known, min(expected, known + unknown, max(live, default=0)))
 
 
-def _of_holders(leaves: Counter[str]) -> int:
+def _of_holders(leaves: Counter[str]) -> Steps[int]:
     callers = Counter[Holder]()
-    for holder, count in leaves.items():
+    for done, (holder, count) in enumerate(leaves.items(), 1):
         callers[read_holder(holder).unnamed] += min(count, HOLDER_LEAVES_MAX)
+        if done % AT_ONCE == 0:
+            yield
     return sum(min(count, NAMED_LEAVES_MAX) for count in callers.values())
 
 

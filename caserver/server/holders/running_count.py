@@ -11,13 +11,13 @@ but only a census permits a step, or says that all holders have moved.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 
 from msgspec.structs import replace
 
 from caserver.common.long_work import Steps
 from caserver.server.holders.attendance import Attendance
-from caserver.server.holders.census import Census
+from caserver.server.holders.census import AT_ONCE, Census
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.evidence import Evidence, Timing, weigh
 from caserver.server.holders.excusals import out_of_contact
@@ -45,6 +45,20 @@ def lasts_in_change(holders: int, timing: Timing) -> float:
     return min(holders // _HOLDERS_PER_SECOND, _LASTS_MAX, left if left > 0 else _LASTS_MAX)
 
 
+def watched_accounts(census: Census, evidence: Evidence) -> Steps[set[Holder]]:
+    """Return the accounts of the holders that are not connected, or that have a finding and are no followers."""
+    followers = {id(holding) for holding, _ in evidence.followers}
+    named = {(finding.service, finding.holder) for finding in evidence.findings}
+    found = {holding.holder.owner for holding in census.gone}
+    for done, holding in enumerate(census.holdings, 1):
+        is_named = (holding.service, holding.name) in named or holding.name in census.behind.get(holding.service, ())
+        if (is_named and id(holding) not in followers) or any(out_of_contact([holding])):
+            found.add(holding.holder.owner)
+        if done % AT_ONCE == 0:
+            yield
+    return found
+
+
 class RunningCount:
     """One census, and the reports since then. Times are monotonic."""
 
@@ -57,10 +71,11 @@ class RunningCount:
         timing: Timing,
         *,
         going: Collection[str] = (),
+        watched: Iterable[Holder],
         now: float,
         lasts: float,
     ) -> None:
-        """The arguments are those of ``weigh``, and its result.
+        """The arguments are those of ``weigh``, and its result. ``watched`` comes from ``watched_accounts``.
 
         Without news, the count ``lasts`` so many seconds.
         """
@@ -79,7 +94,7 @@ class RunningCount:
         self._until = max(self._earliest, now + min(lasts, census.presence_lasts))
         self._acl_index = state.acl.index
         self._edits = state.edits
-        self._accounts = {account: _standing(state, account) for account in _accounts(census, evidence)}
+        self._accounts = {account: _standing(state, account) for account in watched}
         self._followers = {
             _process(holding.reports[0]): (holding, finding)
             for holding, finding in evidence.followers
@@ -175,18 +190,6 @@ def _has_ended(report: Reported) -> bool:
 def _is_trouble(state: CAState, report: Reported) -> bool:
     is_refused = lacks_service(state, report.service, read_holder(report.holder))
     return is_refused or _has_ended(report) or report.obstacle in FAILURES
-
-
-def _accounts(census: Census, evidence: Evidence) -> Iterator[Holder]:
-    """Yield the accounts of the holders that are not connected, or that have a finding and are no followers."""
-    followers = {id(holding) for holding, _ in evidence.followers}
-    named = {(finding.service, finding.holder) for finding in evidence.findings}
-    for holding in census.holdings:
-        is_named = (holding.service, holding.name) in named or holding.name in census.behind.get(holding.service, ())
-        if is_named and id(holding) not in followers:
-            yield holding.holder.owner
-    yield from (holding.holder.owner for holding in census.gone)
-    yield from (holding.holder.owner for holding, _ in out_of_contact(census.holdings))
 
 
 def _standing(state: CAState, owner: Holder) -> object:

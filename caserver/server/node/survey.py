@@ -34,7 +34,7 @@ from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
 from caserver.server.holders.risks import Risk, risks
-from caserver.server.holders.running_count import RunningCount, lasts_in_change
+from caserver.server.holders.running_count import RunningCount, lasts_in_change, watched_accounts
 from caserver.server.node.receipts import Receipts
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
@@ -291,10 +291,13 @@ class Surveyor:
         evidence = await in_turns(self._clock, weighing(state, census, goal, timing))
         found = await in_turns(self._clock, risks(state, census.holdings, evidence.findings, goal, timing))
         survey = Survey(replace(census, holdings=[]), evidence, timing, found, leaves)
+        watched = await in_turns(self._clock, watched_accounts(census, evidence))
         self._contacts, self._reports = await in_turns(self._clock, _by_host(census.holdings))
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
         lasts = _lasts(survey, len(census.holdings))
-        count = RunningCount(state, census, evidence, goal, timing, now=self._clock.monotonic(), lasts=lasts)
+        count = RunningCount(
+            state, census, evidence, goal, timing, watched=watched, now=self._clock.monotonic(), lasts=lasts
+        )
         roots = _roots(state, self._log.leadership)
         self._kept = _Kept(survey, count, self.taken, occasion, roots, census.number, state.edits, count.has_followers)
         return self._kept

@@ -9,7 +9,7 @@ from caserver.common.long_work import at_once
 from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.reported import GRACE, Goal
-from caserver.server.holders.running_count import RunningCount, lasts_in_change
+from caserver.server.holders.running_count import RunningCount, lasts_in_change, watched_accounts
 from tests.testkit.api.acl_world import MASTER, put
 from tests.testkit.api.led_fleet import led_fleet
 from tests.testkit.api.revoking import read
@@ -25,7 +25,9 @@ async def counted(fleet, *, receipts=0):
     goal = Goal.of_today(state)
     timing = Timing.of(state, epoch_seconds(fleet.world.clock), 30)
     evidence = weigh(state, census, goal, timing)
-    return RunningCount(state, census, evidence, goal, timing, now=0.0, lasts=LONG)
+    return RunningCount(
+        state, census, evidence, goal, timing, watched=at_once(watched_accounts(census, evidence)), now=0.0, lasts=LONG
+    )
 
 
 def holds(fleet, count, now=0.0):

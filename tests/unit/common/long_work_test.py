@@ -17,7 +17,7 @@ def work(clock, events):
     return "result"
 
 
-@pytest.mark.parametrize(("others", "slices"), [(0, [3, 3, 3, 3, 2]), (1.8 * SLICE, [3, 5, 5, 1]), (1, [3, 10, 1])])
+@pytest.mark.parametrize(("others", "slices"), [(0, [3, 3, 3, 3, 2]), (1.8 * SLICE, [3, 5, 5, 1]), (1, [3, 7, 4])])
 async def test_other_tasks_run_after_each_slice_and_a_busy_loop_makes_it_longer(others, slices):
     clock = ManualClock()
     events = []

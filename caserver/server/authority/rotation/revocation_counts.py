@@ -14,7 +14,7 @@ from caserver.server.holders.disturbances import disturbance
 from caserver.server.holders.evidence import Evidence, Timing, weighing
 from caserver.server.holders.records import Records
 from caserver.server.holders.reported import Goal
-from caserver.server.holders.running_count import RunningCount, lasts_in_change
+from caserver.server.holders.running_count import RunningCount, lasts_in_change, watched_accounts
 from caserver.server.replication.log import Log
 from caserver.server.replication.selectors import links
 from caserver.server.state.stored.model import CAState, RootID
@@ -104,8 +104,11 @@ class Counts:
     ) -> Counted:
         goal = Goal.without(state, going)
         evidence = await in_turns(self._clock, weighing(state, census, goal, timing, going=going))
+        watched = await in_turns(self._clock, watched_accounts(census, evidence))
         lasts = lasts_in_change(len(census.holdings), timing)
-        count = RunningCount(state, census, evidence, goal, timing, going=going, now=taken_at, lasts=lasts)
+        count = RunningCount(
+            state, census, evidence, goal, timing, going=going, watched=watched, now=taken_at, lasts=lasts
+        )
         return Counted(census, count, taken_at, basis, (occasion_of(state), going))
 
     def _basis(self, state: CAState) -> object:
