@@ -17,6 +17,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from caserver.client import Client, ClientSettings
 from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
+from caserver.server.holders.attendance import LINGER
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
@@ -335,7 +336,8 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
     with opened(browser, node) as page:
         hosts = page.get_by_role("region", name="Hosts")
         expect(hosts.get_by_role("rowheader")).to_have_text("web-1127.0.0.1, release 9.9, calls itself <b>ca1</b>")
-        expect(hosts.get_by_role("cell")).to_have_text(["web no report", re.compile("^(away|unknown)")])
+        lapsed = ["web no report", re.compile("^(away|unknown)")]
+        expect(hosts.get_by_role("cell")).to_have_text(lapsed, timeout=3000 * LINGER)  # its login counts as a contact
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
     assert run_cli("hosts", "delete", "web-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode == 0
