@@ -68,7 +68,7 @@ _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
 _PAUSES = 4  # in a row, at most
-_PAUSES_FOR_REPORT = 28  # the same while a report is near: a command may have to wait for ``holder_times.PAUSE``
+_PAUSES_FOR_REPORT = 24  # the same while a report is near: a command may have to wait for ``holder_times.PAUSE``
 _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a failed question for the roots
 _REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a permission
 

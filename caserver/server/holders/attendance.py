@@ -19,7 +19,7 @@ from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.state.stored.value import Value
 
-LINGER = 20.0  # seconds after a query in which its agent sends the next one; a busy agent takes up to 17
+LINGER = 18.0  # seconds after a query in which its agent sends the next one; a busy agent takes up to 16
 _TICK = 1.0  # seconds between two looks for lapsed contacts
 SIZE_MAX = 200_000  # records and the services in them; then a quarter is evicted
 _SWEEP_MIN = 1000

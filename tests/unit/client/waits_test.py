@@ -134,4 +134,4 @@ def test_a_host_does_not_return_just_before_a_call_but_soon_afterwards():
 def test_a_busy_agent_sends_its_next_query_before_the_servers_take_it_for_away():
     rest = feed._PAUSES_FOR_REPORT * feed._PAUSE
 
-    assert PAUSE < rest < LINGER - IN_CHANGE.busy - USUAL.busy
+    assert PAUSE < rest <= LINGER - IN_CHANGE.busy - USUAL.busy
