@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.long_work import in_turns
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.live_services import LiveServices
@@ -28,8 +29,7 @@ class Inventory:
             # A caller that is cancelled leaves half of the work behind: then the next one begins anew.
             services, self._services = self._services or LiveServices(), None
             state = self._log.state
-            for _ in services.follow(state, epoch_seconds(self._clock)):
-                await self._clock.sleep(0)
+            await in_turns(self._clock, services.follow(state, epoch_seconds(self._clock)))
             self._services = services
         if self._timer is not None:
             self._timer.cancel()

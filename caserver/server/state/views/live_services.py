@@ -9,6 +9,7 @@ from operator import attrgetter
 from immutables import Map
 from msgspec import Struct
 
+from caserver.common.long_work import Steps
 from caserver.server.state.machine.ledger import Place
 from caserver.server.state.stored.model import CAState, Index, LeafBatch, LedgerHour
 
@@ -36,7 +37,7 @@ class LiveServices:
         self._restored_index = Index(0)
         self._unsigned: list[Place] = []
 
-    def follow(self, state: CAState, now: int) -> Iterator[None]:
+    def follow(self, state: CAState, now: int) -> Steps[None]:
         """Bring the services up to ``state``; yields after every few milliseconds of work.
 
         If the caller does not exhaust it, this object is of no use any more.
