@@ -23,7 +23,7 @@ from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.api.signs import PAUSE_MIN, Waiter
 from caserver.server.operations.cluster import ReadIndex
-from caserver.server.raft.ports import FROZEN_AFTER, Leadership
+from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import passed
 from caserver.server.replication.selectors import applied_index
 from caserver.server.state.stored.model import CAState
@@ -210,6 +210,4 @@ def _last_contact(node: NodeView) -> float:
 
 
 def _frozen_for(node: NodeView) -> float:
-    """Return the age of the leadership in seconds if the disk hangs or the process was paused, otherwise 0."""
-    age = node.clock.monotonic() - node.log.leadership.seen_at
-    return age if age > FROZEN_AFTER else 0.0
+    return node.log.leadership.frozen_for(node.clock.monotonic())

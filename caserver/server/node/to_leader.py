@@ -6,8 +6,8 @@ During an election the client holds the request and retries it until ``hold_time
 wastes only a serial number, and a write carries a request ID by which the leader finds the effect of the first attempt. If
 the outcome of a write stays unknown, the caller gets ``CommitUnknown``, whatever the later attempts returned.
 
-A leader that is in contact, and signs too late again and again, is overloaded. A retry would add to its work, and no other server would do
-better. So the caller gets ``SlowLeader``, and keeps its connection.
+A leader that is in contact, and signs too late again and again, is overloaded. A retry would add to its work, and no other
+server would do better. So the caller gets ``SlowLeader``, and keeps its connection.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from caserver.server.operations.ca import DROP_AFTER, ChangeConfiguration
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import Answer, AnswerT, Request
 from caserver.server.operations.table import require_level_of
-from caserver.server.raft.ports import FROZEN_AFTER, Leadership
+from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
@@ -125,7 +125,8 @@ class LeaderClient:
         self._rounds: dict[bool, asyncio.Task[Answer]] = {}  # reads that have not been sent yet
         self._round_locks = {False: asyncio.Lock(), True: asyncio.Lock()}
         self._unreadable: _Unreadable | None = None
-        self._late_since = self._late_at = -inf  # monotonic; the first and the last late leaves of an overload
+        self._late_since = -inf  # monotonic; the first late leaves of an overload
+        self._late_at = -inf  # the last ones
 
     @property
     def misunderstanding(self) -> str:
@@ -245,8 +246,7 @@ class LeaderClient:
     def _is_in_contact(self, seen: _Route) -> bool:
         """Return whether Raft has kept its leader since ``seen``, and still runs."""
         leadership = self._log.leadership
-        is_frozen = self._clock.monotonic() - leadership.seen_at > FROZEN_AFTER
-        return route(self._log.state, leadership) == seen and not is_frozen
+        return route(self._log.state, leadership) == seen and not leadership.frozen_for(self._clock.monotonic())
 
     async def _execute_or_forward(self, caller: Caller, request: Request[Any]) -> Answer:
         leadership = self._log.leadership

@@ -158,6 +158,11 @@ class Leadership:
     )  # of this server; of peers as last heard
     excluded: str = ""  # why no majority can work with the release of this server
 
+    def frozen_for(self, now: float) -> float:
+        """Return the age of these facts in seconds if the disk hangs or the process was paused, otherwise 0."""
+        age = now - self.seen_at
+        return age if age > FROZEN_AFTER else 0.0
+
     @property
     def own_keys(self) -> KeyIds:
         """IDs of the cluster secrets of this server, current first."""
