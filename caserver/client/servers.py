@@ -177,7 +177,8 @@ class Servers:
         self._renewable = credentials if isinstance(credentials, Renewable) else None
         self.authorities = authorities or Authorities()
         self._start = start
-        self._current = self._first_choice = own_order(self.addresses, start)[0]
+        self._first_choice = own_order(self.addresses, start)[0]
+        self._current = self._first_choice
         self.check: Callable[[Answer], object] | None = None  # raises ClientError for roots that are not acceptable
         self.presence: Mapping[str, str] = {}  # parameters by which blocking queries show that a holder is connected
         self._checked: str | None = None  # the server that has passed the check, and not failed since

@@ -18,7 +18,7 @@ PENDING_MAX = 30.0  # after which a pending change is no longer expected to end 
 POLLING = 3600.0  # without signs of life, after they have not arrived
 _CHANGE_LASTS = 600.0  # in which a fleet follows a change of the roots
 CALLS_MAX = 40  # on one connection; then the name of the server is resolved and its certificate verified again
-# Least and most seconds until a host returns to its first choice. Each move or change of the roots begins them again.
+# Least and most seconds until a host returns to its first choice. A change of the roots begins them again.
 RETURN_AFTER = (_CHANGE_LASTS, LONGEST)
 _PROOF = 2  # signs that show that the way is open; some proxies pass only the first one
 

@@ -66,9 +66,8 @@ class Servers:
 
     def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
         self._shared, self._source, self._follows = shared, source, follows
-        by_name = {str(address): address for address in shared.servers}
-        order = own_order([*by_name], start % len(by_name) if shared.is_former else start)
-        self._turn = deque(by_name[name] for name in order)  # the current one is first
+        order = own_order(shared.servers, start % len(shared.servers) if shared.is_former else start)
+        self._turn = deque(order)  # the current one is first
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
         self._kept: Connection | None = None
         self._calling: dict[Connection, Address | None] = {}  # with the server whose failure ends the call

@@ -140,11 +140,11 @@ class RunningCount:
                 process = replace(holding.processes[0], report=record)
                 changed.append(replace(holding, reports=(record,), processes=(process,), last_contact=record.seen_at))
                 ended.append(finding)
-                moved += changed[-1:] if has_moved else []
+                if has_moved:
+                    moved.append(changed[-1])
         if changed:
-            timing = replace(
-                self._timing, now=max(holding.last_contact for holding in changed)
-            )  # old obstacles do not count
+            # An obstacle counts only near the time of its report.
+            timing = replace(self._timing, now=max(holding.last_contact for holding in changed))
             anew = weigh(state, Census(holdings=changed), self.goal, timing, going=self._going)
             self.evidence = self.evidence.revised(ended, anew)
             self.census = self.census.after_moves(moved)

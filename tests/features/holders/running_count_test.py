@@ -176,7 +176,7 @@ async def test_only_urgent_news_cause_a_census_soon_while_followers_are_left(eve
 
         await NEWS[event](fleet, agent)
 
-        assert [holds(fleet, count, now) for now in (seconds - 1, seconds)] == [True, False]
+        assert [holds(fleet, count, moment) for moment in (seconds - 1, seconds)] == [True, False]
         await other.follow()
         await agent.follow()
         assert not holds(fleet, count, 5)

@@ -116,7 +116,7 @@ def test_a_host_does_not_return_while_the_fleet_follows_a_change():
 
     waits.answered(500, "8")
 
-    assert [waits.returns(now, is_first_choice=False) for now in (600, 1099, 1100)] == [False, False, True]
+    assert [waits.returns(moment, is_first_choice=False) for moment in (600, 1099, 1100)] == [False, False, True]
 
 
 def test_a_host_does_not_return_just_before_a_call_but_soon_afterwards():

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import json
 
+from caserver.common.awaiting import within
 from caserver.common.environment import epoch_seconds
 from caserver.errors import CaserverError, NoLeader, Unavailable
 from caserver.health.algorithms import has_unusual_root
@@ -133,9 +134,10 @@ class Gathering:
     async def _read_leader(self) -> None:
         node = self._node
         facts = self._facts
-        try:  # a read would wait long for a leader that hangs, and the verdict must name that in time
-            async with node.clock.timeout(node.settings().rpc_hold_timeout + PEER_TIMEOUT):
-                present = await node.leader.execute(Caller(), ReadIndex())
+        # A read would wait long for a leader that hangs, and the verdict must name that in time.
+        seconds = node.settings().rpc_hold_timeout + PEER_TIMEOUT
+        try:
+            present = await within(node.clock, seconds, node.leader.execute(Caller(), ReadIndex()))
         except TimeoutError:
             raise NoLeader from None
         try:

@@ -208,9 +208,11 @@ class FormerRoots:
             await keep_stranded(attempt, census, command.root_ids, command.at)
         if not request.dry_run and plan.effect is not Effect.NOTHING:
             plan = replace(plan, index=await _commit(attempt, request, command))
-        if isinstance(command, PruneRoots) and census is None:
-            census = await self._census(state)  # below level 5, this keeps the holders that the ledger has just dropped
-        if isinstance(command, PruneRoots) and census is not None and names_losses:
+        if not isinstance(command, PruneRoots):
+            return plan
+        # Below level 5, this census also keeps the holders that the ledger has just dropped.
+        census = census or await self._census(state)
+        if names_losses:
             losses = _losses(state, census, command.root_ids, command.at)
             is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)
             losses += [OLD_ROOTS] if is_stolen and census.pods and not request.dry_run else []

@@ -63,7 +63,8 @@ class Counts:
                 self._kept = kept
                 return kept, False
             if kept:  # it only says that nobody is awaited, and would stay in memory beside the next census
-                self._kept = kept = None
+                self._kept = None
+                del kept
             self._kept = await self._take(state, going, timing)
             return self._kept, True
 
