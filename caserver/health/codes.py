@@ -336,9 +336,9 @@ CODES = READY_CODES | {
         _WARNING,
     ),
     "LeaderUnreachable": Code(
-        "This server knows the leader, but its requests to the leader fail. So its clients get no new leaves. A follower "
-        "whose leader has not changed reports the failure at once.",
-        "check that this server reaches the forward port of the leader, and read the logs of both",
+        "A server knows the leader, but its requests to the leader fail. So its clients get no new leaves. The follower "
+        "itself reports the failure at once, unless its leader has changed.",
+        "check that the named server reaches the forward port of the leader, and that the leader is not overloaded",
         grace=GRACE,
     ),
     "ServerSilent": Code(

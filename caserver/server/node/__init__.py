@@ -9,7 +9,7 @@ Begin with ``leaf_cache``.
 * ``to_leader``: forwards a request, and retries during an election. ``channel``: its connection.
   ``frames``: its encoding.
 * ``gate``: checks tokens on a follower, whose copy may be outdated.
-  ``conditions``: each server's trials, and the age of faults.
+  ``conditions``: each server's trials, and the age of faults. ``leader_trial``: whether a follower reaches its leader.
 * ``receipts``: exchanges the records of holders. ``record_keeper``: when they go to the disk.
   ``record_file``: their file format.
 * ``survey``: caches the census of holders. ``inventory``: caches the list of services with leaves.

@@ -16,6 +16,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.node.leader_trial import LeaderTrial
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.health import ConditionRead, ReadCondition
 from caserver.server.operations.request import PEER_TIMEOUT
@@ -54,6 +55,7 @@ class Conditions:
         self._secret_trial = secret_trial
         self._membership = membership
         self._clock = clock
+        self._leader_trial = LeaderTrial(log, leader=leader, clock=clock)
         self.handlers: Handlers = {ReadCondition: self._answer}
 
     async def own(self, request: ReadCondition) -> Condition:
@@ -97,7 +99,9 @@ class Conditions:
                 yield fault.code, fault.reason
 
     async def _answer(self, _caller: Caller, request: ReadCondition) -> ConditionRead:
-        return ConditionRead(await self.own(request))
+        """Add the way to the leader. A server that judges the cluster itself tries that way with its own requests."""
+        own, faults = await asyncio.gather(self.own(request), self._leader_trial.faults())
+        return ConditionRead(own._replace(faults=(*own.faults, *faults)))
 
     def _of_trials(self, *, names_methods: bool) -> Iterator[Fault]:
         if self._secret_trial:

@@ -14,7 +14,7 @@ from caserver.cli.ca.outcome import await_outcome
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.frame.waiting import local_time
-from caserver.errors import ProviderUnavailable
+from caserver.errors import NotLeader, ProviderUnavailable
 from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader
 from caserver.server.node.frames import encode_answer
@@ -313,6 +313,59 @@ async def test_a_follower_that_cannot_ask_its_leader_fails():
         assert await site.while_time_passes(site.of_metric()) == {"LeaderUnreachable": "failure"}
 
 
+def keep_from_leader(site, server, outcome):
+    """Let the requests of one server to the leader end with ``outcome``; return the leader as it was."""
+    leader = site.world.hop.servers["n1"]
+
+    async def execute(caller, request):
+        return await (outcome() if caller.source == server else leader.execute(caller, request))
+
+    site.world.hop.servers["n1"] = SimpleNamespace(node=leader.node, execute=execute)
+    return leader
+
+
+async def refused():
+    raise NotLeader("n1 cannot be reached")
+
+
+@pytest.mark.parametrize("outcome", [refused, asyncio.Future], ids=["refused", "dropped"])
+async def test_every_server_names_a_follower_that_cannot_ask_its_leader(site, outcome):
+    await site.checks()  # makes the first trial
+    keep_from_leader(site, "n3", outcome)
+
+    first = (await site.while_time_passes(site.checks()))["Findings"][0]
+    await site.world.clock.advance(3 * GRACE)  # nobody looks meanwhile
+
+    assert (first["Severity"], first["Result"]) == (
+        "pending",
+        "LeaderUnreachable: n3 gets no answer from the leader n1",
+    )
+    assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "failure"}
+
+
+async def test_an_answer_of_the_leader_ends_the_fault_of_a_follower_and_its_age(site):
+    leader = keep_from_leader(site, "n3", refused)
+    await site.checks()
+    await site.world.clock.advance(3 * GRACE)
+
+    site.world.hop.servers["n1"] = leader
+    assert await site.of_route() == {}
+
+    keep_from_leader(site, "n3", refused)
+    assert await site.of_route() == {"LeaderUnreachable": "pending"}
+
+
+async def test_an_election_ends_the_age_of_a_followers_fault(site):
+    keep_from_leader(site, "n3", refused)
+    await site.checks()
+    await site.world.clock.advance(3 * GRACE)
+
+    site.world.leader_log.become_leader()
+    await settle()
+
+    assert (await site.while_time_passes(site.of_route()))["LeaderUnreachable"] == "pending"
+
+
 async def test_the_verdict_of_a_follower_names_a_leader_that_hangs_before_the_page_gives_up():
     async with site_of("n2") as site:
         leader = site.world.hop.servers["n1"]
@@ -325,6 +378,11 @@ async def test_the_verdict_of_a_follower_names_a_leader_that_hangs_before_the_pa
 
         assert "LeaderUnreachable" in await site.while_time_passes(site.of_route())
         assert site.world.clock.monotonic() - began < 15
+
+        await site.while_time_passes(site.of_metric())  # a scrape does not wait for the result
+        await site.world.clock.advance(10)
+
+        assert await site.while_time_passes(site.of_metric()) == {"LeaderUnreachable": "failure"}
 
 
 async def test_a_leader_that_is_lost_during_a_look_is_pending(site):
@@ -359,7 +417,8 @@ async def test_a_leader_that_learns_of_its_end_from_a_scrape_is_no_failure(site)
     def lose_quorum():
         log.unproven = True
 
-    log.tripwire.arm(2 if site.world.log is log else 3, lose_quorum)  # a follower's own read comes first
+    # The trials of both followers come first, and at a follower also its own read.
+    log.tripwire.arm(4 if site.world.log is log else 5, lose_quorum)
 
     assert await site.of_metric() == {"LeaderUnreachable": "pending"}
 

@@ -134,14 +134,9 @@ class Gathering:
     async def _read_leader(self) -> None:
         node = self._node
         facts = self._facts
-        # A read would wait long for a leader that hangs, and the verdict must name that in time.
-        seconds = node.settings().rpc_hold_timeout + PEER_TIMEOUT
+        index = await index_of_leader(node)
         try:
-            present = await within(node.clock, seconds, node.leader.execute(Caller(), ReadIndex()))
-        except TimeoutError:
-            raise NoLeader from None
-        try:
-            await reached(node, present.index)
+            await reached(node, index)
         except Unavailable:
             facts.lag = f"{node.node_name} lacks the latest changes"
         found = await self._ask_leader(ReadServers())
@@ -236,6 +231,15 @@ class Gathering:
         """Return the answer of a route that needs only the state of this server."""
         body = (await handler(self._node, _OWN_READ)).body
         return json.decode(body.plain) if body else {}
+
+
+async def index_of_leader(node: NodeView) -> int:
+    """Return the index that a read needs. A read would wait long for a leader that hangs, but a verdict must name that in time."""
+    seconds = node.settings().rpc_hold_timeout + PEER_TIMEOUT
+    try:
+        return (await within(node.clock, seconds, node.leader.execute(Caller(), ReadIndex()))).index
+    except (TimeoutError, NoLeader):
+        raise Unavailable(f"{node.node_name} gets no answer from the leader") from None
 
 
 def follows_same_leader(before: Leadership, now: Leadership) -> bool:

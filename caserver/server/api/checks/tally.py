@@ -15,8 +15,7 @@ from caserver.health.codes import CODES
 from caserver.health.judgement import judge
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import NodeView
-from caserver.server.api.checks.gathering import Gathering, follows_same_leader
-from caserver.server.operations.cluster import ReadIndex
+from caserver.server.api.checks.gathering import Gathering, follows_same_leader, index_of_leader
 from caserver.server.operations.health import CountFindings, FindingsCounted
 from caserver.server.operations.table import Handlers
 
@@ -88,7 +87,7 @@ async def _of_leader(node: NodeView) -> FindingsCounted:
     """Ask the leader for its counts. The first request waits out an election, and tries the connection."""
     leadership = node.log.leadership
     try:
-        await node.leader.execute(Caller(), ReadIndex())
+        await index_of_leader(node)
     except CaserverError:
         return _CUT_OFF if follows_same_leader(leadership, node.log.leadership) else _UNKNOWN
     if node.log.state.level < CountFindings.operation.level:
