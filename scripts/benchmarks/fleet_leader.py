@@ -21,7 +21,8 @@ _PERIOD = 0.05  # seconds in which a starved leader runs once; far below the ele
 _PROBE_PAUSE = 0.002  # seconds
 _REPETITIONS = 3
 # The requests of the page whose work may grow with the fleet.
-_PAGE = "/v1/connect/ca/status?stale", "/v1/connect/ca/leaves?stale", "/v1/acl/hosts/status", "/v1/operator/checks"
+_FORMER_PAGE = "/v1/connect/ca/status?stale", "/v1/connect/ca/leaves?stale", "/v1/acl/hosts/status"
+_PAGE = *_FORMER_PAGE, "/v1/operator/checks"
 _SCRAPE = ("/v1/agent/metrics?format=prometheus",)
 
 
@@ -63,7 +64,7 @@ def longest_holds(release: Release, leader: Node) -> dict[str, float]:
     status = partial(release.run, "status", at=leader, has_verdict=True)
     looks: dict[str, Callable[[], object]] = {
         "status": status,
-        "page": partial(_read, leader, _PAGE),
+        "page": partial(_read, leader, _FORMER_PAGE if release.is_former else _PAGE),
         "scrape": partial(_read, leader, _SCRAPE),
     }
     return {name: _longest_wait(leader, look) for name, look in looks.items()}
@@ -71,8 +72,8 @@ def longest_holds(release: Release, leader: Node) -> dict[str, float]:
 
 def _read(node: Node, paths: Sequence[str]) -> None:
     for path in paths:
-        if (status := node.get(path, token=MANAGEMENT).status) not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
-            raise Failed(f"{path} has the status {status}")  # the former release lacks a route
+        if (status := node.get(path, token=MANAGEMENT).status) != HTTPStatus.OK:
+            raise Failed(f"{path} has the status {status}")
 
 
 def _longest_wait(node: Node, look: Callable[[], object]) -> float:
