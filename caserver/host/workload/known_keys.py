@@ -25,7 +25,7 @@ AGENT_SETTINGS = (
     Setting(
         "servers",
         "The addresses of the servers. The workload agent uses one server. Each agent has its own random order: it changes "
-        "to its next server after a failure, and returns to its first one after 10 to 30 minutes.",
+        "to its next server after a failure, and returns to its first one after 10 to 30 minutes without a change of the roots.",
         otherwise="after a join, the servers of the cluster; otherwise `CASERVER_HTTP_ADDR`",
         shape=Shape.LIST,
     ),
