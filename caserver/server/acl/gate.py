@@ -7,6 +7,7 @@ copy may be outdated. A refusal is recorded with the accessor ID of the token, n
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import NamedTuple, TypeVar
 
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
@@ -33,6 +34,15 @@ DENIED = "Permission denied"  # Consul's text; clients look for it
 UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be checked
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
 SHA256_LEVEL = 3  # servers below it do not find a token that was created from its SHA-256
+REMEMBERED_MAX = 5000  # tokens, with about 2 KB each
+
+T = TypeVar("T")
+
+
+class _Merged(NamedTuple):
+    token: Token
+    policies: object
+    rules: Rules
 
 
 class TokenHasher:
@@ -89,8 +99,8 @@ class Gate:
         self._refusals = refusals
         self._clock = clock
         self._datacenter = datacenter
-        self._of: ACLState | None = None  # source of what is remembered below
-        self._rules: dict[str, Rules] = {}  # by accessor id
+        # Each entry counts only while the state has the very objects from which it was made.
+        self._rules: dict[str, _Merged] = {}  # by accessor id
         self._tokens: dict[str, Token] = {}  # valid secrets only, so that no flood of others fills the memory
 
     @property
@@ -202,28 +212,27 @@ class Gate:
     def _token(self, state: CAState, secret: Secret | None) -> Token | None:
         if secret is None:
             return state.acl.tokens.get(ANONYMOUS_ID)
-        if self._of is not state.acl:
-            self._forget(state.acl)
         token = self._tokens.get(secret.reveal())
-        if token is None:
+        if token is None or state.acl.tokens.get(token.accessor_id) is not token:
             token = state.acl.token_of(self._hasher.hash(state, secret))
             if token is not None:
-                self._tokens[secret.reveal()] = token
+                _remember(self._tokens, secret.reveal(), token)
         return token
-
-    def _forget(self, acl: ACLState) -> None:
-        """Forget everything about the former ACL state."""
-        self._of, self._rules, self._tokens = acl, {}, {}
 
     def _rules_of(self, acl: ACLState, token: Token | None) -> Rules:
         if token is None:
             return Rules()
-        if self._of is not acl:
-            self._forget(acl)
-        rules = self._rules.get(token.accessor_id)
-        if rules is None:
-            rules = self._rules[token.accessor_id] = Rules.of(_grants(acl, token, self._datacenter))
-        return rules
+        merged = self._rules.get(token.accessor_id)
+        if merged is None or merged.token is not token or merged.policies is not acl.policies:
+            merged = _Merged(token, acl.policies, Rules.of(_grants(acl, token, self._datacenter)))
+            _remember(self._rules, token.accessor_id, merged)
+        return merged.rules
+
+
+def _remember(known: dict[str, T], key: str, value: T) -> None:
+    if len(known) >= REMEMBERED_MAX:
+        known.clear()
+    known[key] = value
 
 
 def _grants(acl: ACLState, token: Token, datacenter: str) -> list[Grant]:

@@ -281,3 +281,19 @@ def test_there_is_no_bootstrap_secret_before_the_cluster_has_an_id() -> None:
     (derived,) = KEYRING.bootstrap_secrets("None/0")
 
     assert not BootstrapSecret(KEYRING).is_shown(CAState(), Secret(derived))
+
+
+def test_a_remembered_token_follows_each_change_of_itself_and_of_its_policy() -> None:
+    rig = Rig()
+    caller = Caller(SECRET)
+    web = SERVICE_WRITE.of("web")
+    rig.give('service "web" { policy = "write" }')
+    assert rig.gate.refusal(caller, web) is None
+
+    given = rig.log.state.acl.policies["p1"]
+    rig.commit(SetPolicy("", rig.now, replace(given, rules="", grants=()), given.modify_index))
+    assert rig.gate.refusal(caller, web) is not None
+
+    own = rig.log.state.acl.tokens["a1"]
+    rig.commit(SetToken("", rig.now, replace(own, service_identities=(ServiceIdentity("web"),)), own.modify_index))
+    assert rig.gate.refusal(caller, web) is None
