@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from math import inf
 from operator import itemgetter
 from sys import intern
+from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -45,6 +46,8 @@ _SERVICES_MAX = 5000  # in the lists of a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
 _EXCHANGE = ExchangeReceipts.operation
 
+T = TypeVar("T")
+
 
 @dataclass(slots=True)
 class _Peer:
@@ -55,8 +58,13 @@ class _Peer:
     sent: int = 0  # the reverse
     offered: int = 0  # end of the latest page with tallies
     tallied: int = 0  # end of the latest such page that it has received
+    echoes: set[int] = field(default_factory=set)  # numbers above ``sent`` of the records that came from it
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     due: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def lacking(self, numbered: Iterable[tuple[int, T]]) -> list[tuple[int, T]]:
+        """Return the records that did not come from this peer. A first page has all, because a new process accepts it, too."""
+        return [record for record in numbered if not (self.sent and record[0] in self.echoes)]
 
 
 class Receipts(Records):
@@ -186,7 +194,7 @@ class Receipts(Records):
         receipts, reports = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
         numbers = sorted(map(itemgetter(0), [*receipts, *reports, *contacts]))
         until = _with_few_services(contacts, numbers[PAGE - 1] if len(numbers) > PAGE else self._number)
-        page = self._receipt_page(receipts, peer.sent, until, received=(peer.process, peer.received))
+        page = self._receipt_page(peer.lacking(receipts), peer.sent, until, received=(peer.process, peer.received))
         # Tallies never precede the receipts that they count.
         if not page.more and self._log.state.level >= TALLIES_LEVEL:
             peer.offered = self._number
@@ -195,7 +203,7 @@ class Receipts(Records):
         if is_current := (release.level if release else self._log.state.level) >= PRESENCE_LEVEL:
             within = tuple(record for number, record in contacts if number <= until)
             page = replace(page, contacts=within or UNSET, began_at=self._began_at)
-        return self._with_reports(page, reports, with_notes=is_current) if self._takes_reports else page
+        return self._with_reports(page, peer.lacking(reports), with_notes=is_current) if self._takes_reports else page
 
     def _receipt_page(
         self, numbered: Iterable[tuple[int, Receipt]], after: int, until: int, *, received: tuple[str, int]
@@ -254,14 +262,18 @@ class Receipts(Records):
     def _merge(self, peer: _Peer, page: ReceiptPage) -> None:
         if page.process != peer.process:
             peer.process, peer.received = page.process, 0
+            peer.echoes.clear()
             self._observe()
         peer.sent = page.received[1] if page.received[0] == self._process else 0
         peer.tallied = peer.sent if peer.sent == peer.offered else min(peer.tallied, peer.sent)
+        peer.echoes = {number for number in peer.echoes if number > peer.sent}
         self.has_news.set()
         self._merge_head(page)
         if page.after <= peer.received:  # otherwise it is meant for the process before a restart
             peer.received = max(peer.received, page.until)
+            first = self._number + 1
             self._merge_records(page)
+            peer.echoes.update(range(first, self._number + 1))
 
     def _merge_head(self, page: ReceiptPage) -> None:
         self._floor = max(self._floor, page.floor)

@@ -204,3 +204,47 @@ async def test_a_server_of_release_0_4_0_is_not_told_when_the_records_began():
         page = await servers.ask("n2", Caller(source="n1"), ExchangeReceipts(servers.tables["n1"].since(0)))
 
         assert not page.began_at
+
+
+class Listening(Servers):
+    """Notes the holders in the pages that n1 sends."""
+
+    def __init__(self, world):
+        super().__init__(world)
+        self.sent = []
+
+    async def ask(self, name, caller, request):
+        self.sent += [receipt.holder for receipt in request.page.receipts]
+        return await super().ask(name, caller, request)
+
+
+async def test_a_record_returns_to_its_server_only_after_a_restart():
+    async with cluster() as world:
+        servers = Listening(world)
+        servers.send("n1", HONEST[0], "db")
+        await servers.exchange()
+        servers.send("n2", HONEST[1], "db")
+        await servers.exchange()
+        await servers.exchange()
+        assert servers.sent == [HONEST[0]]
+
+        servers.restart("n2")
+        await servers.exchange()
+
+        assert [len(servers.tables["n2"].of_holder(holder)) for holder in HONEST[:2]] == [1, 1]
+
+
+@pytest.mark.parametrize("is_first", [True, False], ids=["first page", "later page"])
+async def test_a_server_that_restarts_right_after_its_page_gets_its_own_records_back(is_first):
+    async with cluster() as world:
+        servers = Servers(world)
+        if not is_first:
+            servers.send("n1", HONEST[0], "db")
+            await servers.exchange()
+        servers.send("n2", HONEST[1], "db")
+        await servers.exchange()
+
+        servers.restart("n2")
+        await servers.exchange()
+
+        assert len(servers.tables["n2"].of_holder(HONEST[1])) == 1
