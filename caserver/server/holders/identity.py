@@ -45,7 +45,7 @@ class Holder(Struct, frozen=True, gc=False, cache_hash=True):
     @property
     def owner(self) -> Holder:
         """The host, token or login alone, without anything that the caller can choose."""
-        return Holder(self.kind, self.account)
+        return Holder(self.kind, self.account) if self.address or self.name else self
 
     @property
     def unnamed(self) -> Holder:

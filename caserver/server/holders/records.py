@@ -38,7 +38,9 @@ from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
 
 RECEIPTS_MAX = 100_000  # then a quarter is evicted
-_RECOUNT = 4  # the leaves of a window are counted again after changes of one part in so many
+# The leaves are counted again after changes of one part in so many: for a window, and for a plan.
+_RECOUNT_WINDOW = 4
+_RECOUNT_PLAN = 1000
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
 _TICK = 1e-6  # seconds
 _SWEEP_MIN = 1000  # receipts
@@ -217,8 +219,8 @@ class Records(ABC):
         return self._pods.for_plans(state.acl, epoch_seconds(self._clock))
 
     def reissued(self, state: CAState) -> int:
-        """Return how many leaves a rotation replaces."""
-        return at_once(self.counting_reissued(state))
+        """Return how many leaves a rotation replaces. In a large fleet, the callers of one moment share a count."""
+        return self._recounted(state, _RECOUNT_PLAN)
 
     def counting_reissued(self, state: CAState) -> Steps[int]:
         """Like ``reissued``, but in steps."""
@@ -232,12 +234,15 @@ class Records(ABC):
 
         ``leaves`` is a recent result of ``reissued``, which saves a count.
         """
+        return renew_window(state, self._recounted(state, _RECOUNT_WINDOW, leaves))
+
+    def _recounted(self, state: CAState, parts: int, leaves: int | None = None) -> int:
         occasion = state.active_root and state.active_root.id, state.restored_index, epoch_seconds(self._clock) // HOUR
         changes, (counted_for, counted_at, _) = self._added + state.index, self._counted
         size = len(self._known) + len(state.acl.tokens) + len(state.acl.hosts)
-        if occasion != counted_for or (changes - counted_at) * _RECOUNT > size:
-            self._counted = occasion, changes, self.reissued(state) if leaves is None else leaves
-        return renew_window(state, self._counted[2])
+        if occasion != counted_for or abs(changes - counted_at) >= size // parts:
+            self._counted = occasion, changes, at_once(self.counting_reissued(state)) if leaves is None else leaves
+        return self._counted[2]
 
     @property
     def number(self) -> int:
@@ -395,8 +400,15 @@ class Records(ABC):
 
 def _with_shared_names(report: Reported) -> Reported:
     """Return a report whose names are in memory once."""
-    service, holder = intern(report.service), intern(report.holder)
-    return replace(report, service=service, holder=holder, roots=_shared(report.roots), path=_shared(report.path))
+    return replace(
+        report,
+        service=intern(report.service),
+        holder=intern(report.holder),
+        reporter=intern(report.reporter),
+        run=intern(report.run),
+        roots=_shared(report.roots),
+        path=_shared(report.path),
+    )
 
 
 @lru_cache(maxsize=256)

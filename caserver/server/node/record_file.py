@@ -60,9 +60,9 @@ class RecordFile:
         """Make a page the whole content."""
         self._tag = _MAGIC
         self._written_with = self._keys.for_file(HOLDERS_FILE)
-        block = self._next_block(page)
-        self._disk.replace(HOLDERS_FILE, _MAGIC + block)
-        self._room = len(block) + _SLACK
+        content = self._next_block(page, before=_MAGIC)
+        self._disk.replace(HOLDERS_FILE, content)
+        self._room = len(content) + _SLACK
 
     def append(self, page: ReceiptPage) -> None:
         """Add a page."""
@@ -76,10 +76,12 @@ class RecordFile:
         self._room = 0
         self._disk.replace(HOLDERS_FILE, None)
 
-    def _next_block(self, page: ReceiptPage) -> bytes:
-        encoded = msgspec.json.encode(page)
-        self._tag = self._written_with.tag(self._tag + encoded)
-        return _HEAD.pack(len(encoded), self._tag) + encoded
+    def _next_block(self, page: ReceiptPage, *, before: bytes = b"") -> bytes:
+        """Return ``before`` and the next block, with few copies: the first page has about 1 KB for each host."""
+        covered = self._tag + msgspec.json.encode(page)
+        encoded = memoryview(covered)[len(self._tag) :]
+        self._tag = self._written_with.tag(covered)
+        return b"".join((before, _HEAD.pack(len(encoded), self._tag), encoded))
 
 
 def _authentic_pages(content: bytes, keys: FileKeys) -> Iterator[bytes]:
