@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from caserver.common.awaiting import shielded, wait_at_most
@@ -20,15 +21,13 @@ from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import PEER_TIMEOUT
 from caserver.server.replication.log import Log
 
+_RETRY = 1.0  # seconds
+
 
 class _Trial(NamedTuple):
     route: object  # that it tries
-    since: float  # monotonic; the beginning of the first trial after the last answer
-    is_answered: asyncio.Future[bool]
-
-    @property
-    def has_passed(self) -> bool:
-        return self.is_answered.done() and self.is_answered.result()
+    since: float  # monotonic
+    asking: asyncio.Future[None]  # ends with an answer, or with that route
 
 
 class LeaderTrial:
@@ -41,34 +40,26 @@ class LeaderTrial:
         self._latest: _Trial | None = None
 
     async def faults(self) -> tuple[Fault, ...]:
-        """Ask the leader. The server that wants the result waits only briefly, so a slow request goes on alone."""
+        """Ask the leader. The server that wants the result waits only briefly, so a failing trial goes on alone."""
         leadership = self._log.leadership
         leader = leadership.leader
         if leader is None or not leadership.peers.get(leader):  # this server leads, or Raft shows the fault
             return ()
-        trial = self._running_trial(leader)
-        self._latest = trial
-        await wait_at_most(self._clock, PEER_TIMEOUT / 2, shielded(trial.is_answered))
-        if trial.has_passed or trial.route != self._route():
+        present = route(self._log.state, leadership)
+        trial = self._latest
+        if trial is None or trial.route != present or trial.asking.done():
+            trial = _Trial(present, self._clock.monotonic(), asyncio.ensure_future(self._ask(leader, present)))
+            self._latest = trial
+        await wait_at_most(self._clock, PEER_TIMEOUT / 2, shielded(trial.asking))
+        if trial.asking.done():
             return ()
         reason = f"{leadership.node} gets no answer from the leader {leader}"
         return (Fault("LeaderUnreachable", reason, self._clock.monotonic() - trial.since),)
 
-    def _running_trial(self, leader: str) -> _Trial:
-        latest = self._latest
-        since = self._clock.monotonic()
-        if latest is not None and latest.route == self._route() and not latest.has_passed:
-            if not latest.is_answered.done():
-                return latest
-            since = latest.since
-        return _Trial(self._route(), since, asyncio.ensure_future(self._is_answered(leader)))
-
-    def _route(self) -> object:
-        return route(self._log.state, self._log.leadership)
-
-    async def _is_answered(self, leader: str) -> bool:
-        try:
-            await self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
-        except CaserverError:
-            return False
-        return True
+    async def _ask(self, leader: str, tried: object) -> None:
+        """Repeat the request until it succeeds. So the age of a fault is exact, however seldom somebody looks."""
+        while route(self._log.state, self._log.leadership) == tried:
+            with suppress(CaserverError):
+                await self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
+                return
+            await wait_at_most(self._clock, _RETRY, self._log.changed(route, tried))

@@ -345,19 +345,31 @@ async def test_every_server_names_a_follower_that_cannot_ask_its_leader(site, ou
 
 async def test_an_answer_of_the_leader_ends_the_fault_of_a_follower_and_its_age(site):
     leader = keep_from_leader(site, "n3", refused)
-    await site.checks()
+    await site.while_time_passes(site.checks())
     await site.world.clock.advance(3 * GRACE)
 
     site.world.hop.servers["n1"] = leader
+    await site.world.clock.advance(1)
     assert await site.of_route() == {}
 
     keep_from_leader(site, "n3", refused)
-    assert await site.of_route() == {"LeaderUnreachable": "pending"}
+    assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
+
+
+async def test_a_fault_of_a_follower_that_has_ended_unseen_does_not_age_the_next_one(site):
+    leader = keep_from_leader(site, "n3", refused)
+    await site.while_time_passes(site.checks())
+    site.world.hop.servers["n1"] = leader
+    await site.world.clock.advance(3 * GRACE)
+
+    keep_from_leader(site, "n3", refused)
+
+    assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
 
 
 async def test_an_election_ends_the_age_of_a_followers_fault(site):
     keep_from_leader(site, "n3", refused)
-    await site.checks()
+    await site.while_time_passes(site.checks())
     await site.world.clock.advance(3 * GRACE)
 
     site.world.leader_log.become_leader()
