@@ -62,9 +62,9 @@ class _Peer:
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     due: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def lacking(self, numbered: Iterable[tuple[int, T]]) -> list[tuple[int, T]]:
-        """Return the records that did not come from this peer. A first page has all, because a new process accepts it, too."""
-        return [record for record in numbered if not (self.sent and record[0] in self.echoes)]
+    def without_echoes(self, numbered: Iterable[tuple[int, T]]) -> list[tuple[int, T]]:
+        """Return the records that did not come from this peer."""
+        return [record for record in numbered if record[0] not in self.echoes]
 
 
 class Receipts(Records):
@@ -194,16 +194,20 @@ class Receipts(Records):
         receipts, reports = self._order[first : first + PAGE + 1], self._reports.after(peer.sent, PAGE + 1)
         numbers = sorted(map(itemgetter(0), [*receipts, *reports, *contacts]))
         until = _with_few_services(contacts, numbers[PAGE - 1] if len(numbers) > PAGE else self._number)
-        page = self._receipt_page(peer.lacking(receipts), peer.sent, until, received=(peer.process, peer.received))
+        release = self._log.leadership.releases.get(name)
+        is_current = (release.level if release else self._log.state.level) >= PRESENCE_LEVEL
+        if is_current and peer.sent:  # a new process accepts any first page, and one of release 0.4.0 also later ones
+            receipts = peer.without_echoes(receipts)
+            reports = peer.without_echoes(reports)
+        page = self._receipt_page(receipts, peer.sent, until, received=(peer.process, peer.received))
         # Tallies never precede the receipts that they count.
         if not page.more and self._log.state.level >= TALLIES_LEVEL:
             peer.offered = self._number
             page = replace(page, tallies=tuple(self._tallies.after(peer.tallied)))
-        release = self._log.leadership.releases.get(name)
-        if is_current := (release.level if release else self._log.state.level) >= PRESENCE_LEVEL:
+        if is_current:
             within = tuple(record for number, record in contacts if number <= until)
             page = replace(page, contacts=within or UNSET, began_at=self._began_at)
-        return self._with_reports(page, peer.lacking(reports), with_notes=is_current) if self._takes_reports else page
+        return self._with_reports(page, reports, with_notes=is_current) if self._takes_reports else page
 
     def _receipt_page(
         self, numbered: Iterable[tuple[int, Receipt]], after: int, until: int, *, received: tuple[str, int]
@@ -269,7 +273,8 @@ class Receipts(Records):
         peer.echoes = {number for number in peer.echoes if number > peer.sent}
         self.has_news.set()
         self._merge_head(page)
-        if page.after <= peer.received:  # otherwise it is meant for the process before a restart
+        is_for_this_process = page.received[0] == self._process and page.after <= peer.received
+        if is_for_this_process or not page.after:
             peer.received = max(peer.received, page.until)
             first = self._number + 1
             self._merge_records(page)

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from caserver.errors import ProviderUnavailable
+from caserver.errors import ProviderUnavailable, Unavailable
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import Call
 from caserver.server.api.handlers.ca_status import get_status
@@ -207,26 +207,46 @@ async def test_a_server_of_release_0_4_0_is_not_told_when_the_records_began():
 
 
 class Listening(Servers):
-    """Notes the holders in the pages that n1 sends."""
+    """Notes the holders in the requests of n1. ``detour`` runs before the next request arrives."""
 
     def __init__(self, world):
-        super().__init__(world)
+        super().__init__(world, most=10 * PAGE)
         self.sent = []
+        self.detour = None
 
     async def ask(self, name, caller, request):
-        self.sent += [receipt.holder for receipt in request.page.receipts]
+        if name == "n2":
+            self.sent += [receipt.holder for receipt in request.page.receipts]
+        detour = self.detour
+        self.detour = None
+        if detour:
+            await detour()
         return await super().ask(name, caller, request)
 
+    async def one_message_from_n2(self):
+        """Let n2 begin an exchange, of which the second message is lost."""
 
-async def test_a_record_returns_to_its_server_only_after_a_restart():
-    async with cluster() as world:
+        async def lose():
+            raise Unavailable("n1 did not answer")
+
+        async def let_one_pass():
+            self.detour = lose
+
+        self.detour = let_one_pass
+        await self.tables["n2"].gather()
+        self.detour = None
+
+
+@pytest.mark.parametrize(("level", "returned"), [(5, 0), (4, 1)], ids=["this release", "0.4.0"])
+async def test_a_record_returns_to_its_server_only_after_a_restart(level, returned):
+    async with cluster(level) as world:
         servers = Listening(world)
         servers.send("n1", HONEST[0], "db")
         await servers.exchange()
         servers.send("n2", HONEST[1], "db")
         await servers.exchange()
         await servers.exchange()
-        assert servers.sent == [HONEST[0]]
+        assert servers.sent.count(HONEST[1]) == returned
 
         servers.restart("n2")
         await servers.exchange()
@@ -236,7 +256,7 @@ async def test_a_record_returns_to_its_server_only_after_a_restart():
 
 @pytest.mark.parametrize("is_first", [True, False], ids=["first page", "later page"])
 async def test_a_server_that_restarts_right_after_its_page_gets_its_own_records_back(is_first):
-    async with cluster() as world:
+    async with cluster(5) as world:
         servers = Servers(world)
         if not is_first:
             servers.send("n1", HONEST[0], "db")
@@ -248,3 +268,22 @@ async def test_a_server_that_restarts_right_after_its_page_gets_its_own_records_
         await servers.exchange()
 
         assert len(servers.tables["n2"].of_holder(HONEST[1])) == 1
+
+
+async def test_a_restarted_server_refuses_a_page_for_its_former_process_after_it_has_got_that_far():
+    async with cluster(5) as world:
+        servers = Listening(world)
+        servers.send("n1", LOOP, *["db"] * (PAGE - 10))
+        await servers.exchange()
+        servers.send("n1", LOOP, *["db"] * 20)
+        servers.send("n2", HONEST[0], "db")
+        await servers.one_message_from_n2()
+
+        async def restart():
+            servers.restart("n2")
+            await servers.one_message_from_n2()
+
+        servers.detour = restart
+        await servers.exchange()
+
+        assert len(servers.tables["n2"].of_holder(HONEST[0])) == 1
