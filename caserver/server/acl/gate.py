@@ -34,7 +34,6 @@ DENIED = "Permission denied"  # Consul's text; clients look for it
 UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be checked
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
 SHA256_LEVEL = 3  # servers below it do not find a token that was created from its SHA-256
-REMEMBERED_MAX = 5000  # tokens, with about 2 KB each
 
 T = TypeVar("T")
 
@@ -101,7 +100,7 @@ class Gate:
         self._datacenter = datacenter
         # Each entry counts only while the state has the very objects from which it was made.
         self._rules: dict[str, _Merged] = {}  # by accessor id
-        self._tokens: dict[str, Token] = {}  # valid secrets only, so that no flood of others fills the memory
+        self._tokens: dict[str, Token] = {}  # only secrets that were valid, so that no flood of others fills the memory
 
     @property
     def mode(self) -> ACLMode:
@@ -216,7 +215,7 @@ class Gate:
         if token is None or state.acl.tokens.get(token.accessor_id) is not token:
             token = state.acl.token_of(self._hasher.hash(state, secret))
             if token is not None:
-                _remember(self._tokens, secret.reveal(), token)
+                _remember(self._tokens, secret.reveal(), token, state.acl)
         return token
 
     def _rules_of(self, acl: ACLState, token: Token | None) -> Rules:
@@ -225,12 +224,12 @@ class Gate:
         merged = self._rules.get(token.accessor_id)
         if merged is None or merged.token is not token or merged.policies is not acl.policies:
             merged = _Merged(token, acl.policies, Rules.of(_grants(acl, token, self._datacenter)))
-            _remember(self._rules, token.accessor_id, merged)
+            _remember(self._rules, token.accessor_id, merged, acl)
         return merged.rules
 
 
-def _remember(known: dict[str, T], key: str, value: T) -> None:
-    if len(known) >= REMEMBERED_MAX:
+def _remember(known: dict[str, T], key: str, value: T, acl: ACLState) -> None:
+    if len(known) > len(acl.tokens):  # some entries belong to tokens that have ended
         known.clear()
     known[key] = value
 
