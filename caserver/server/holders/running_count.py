@@ -33,7 +33,7 @@ from caserver.server.state.stored.model import CAState
 
 _HOLDERS_PER_SECOND = 100  # that let a count last a second longer; a census of fewer holders costs almost nothing
 _LASTS_MAX = 60  # seconds
-_PATIENCE = 4  # news that are not urgent wait this many times as long
+_NEWS_FACTOR = 4  # news that are not urgent wait this many times as long
 _AT_ONCE = 300  # records; each step also copies the lists of the evidence
 
 _Process = tuple[str, str, str]  # service, holder and reporter
@@ -90,7 +90,7 @@ class RunningCount:
         self._number = census.number
         self._unread = deque[Receipt | Reported]()
         self._earliest = now + int(self.pause)
-        self._patient_until = now + _PATIENCE * int(self.pause)
+        self._news_due_at = now + _NEWS_FACTOR * int(self.pause)
         self._until = max(self._earliest, now + min(lasts, census.presence_lasts))
         self._acl_index = state.acl.index
         self._edits = state.edits
@@ -111,7 +111,7 @@ class RunningCount:
         """Return whether the next census can wait, as far as ``following`` has seen."""
         if self.is_urgent or (self.has_news and not self._followers):
             return now < self._earliest
-        return now < self._until and not (self.has_news and now >= self._patient_until)
+        return now < self._until and not (self.has_news and now >= self._news_due_at)
 
     def following(self, state: CAState, records: Records) -> Steps[None]:
         """Take the records that have arrived. The goal must still be the same."""

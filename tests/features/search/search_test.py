@@ -49,7 +49,8 @@ async def test_level_4_remembers_a_host_that_only_the_ledger_knew_at_its_withdra
 
     holders = await world.cluster.get(f"{CA}/holders")
 
-    assert "host front-1" in [holder["Holder"] for holder in holders["CutOff"]["Named"]]
+    named = [(holder["Holder"], holder["Reason"]) for holder in holders["CutOff"]["Named"]]
+    assert named == [("host front-1", "Silent")]  # so only its report ends this, not a leaf that was sent
 
 
 @pytest.mark.slow
