@@ -175,6 +175,7 @@ class Channel:
             dual_stack=True,
         )
         self._answering: set[asyncio.Task[None]] = set()
+        self._is_closed = False
 
     async def start(self, serve: Serve) -> None:
         """Bind the listener and answer requests with ``serve``; OSError if the address cannot be bound."""
@@ -217,6 +218,7 @@ class Channel:
             http.listening.close()
         if self._answering:
             await asyncio.wait(self._answering, timeout=grace)
+        self._is_closed = True
         for task in self._retiring:
             task.cancel()
         opened = await asyncio.gather(*self._links.values(), *self._retiring, return_exceptions=True)
@@ -249,6 +251,8 @@ class Channel:
 
     async def _link(self, node: str) -> _Link:
         """Return the open connection to a peer, or open one for everybody who waits for it."""
+        if self._is_closed:  # nothing would close a new connection
+            raise NotLeader("this server stops")
         opening = self._links.get(node)
         if opening is not None and opening.done():
             failed = opening.cancelled() or opening.exception() is not None

@@ -392,3 +392,13 @@ async def test_a_ping_on_a_lost_connection_ends_the_link_without_an_error():
     await link.close()
 
     assert not link.is_open
+
+
+async def test_a_closed_channel_opens_no_connection() -> None:
+    async with pair() as (client, authority):
+        await client.close()
+
+        with pytest.raises(NotLeader):
+            await client.send("n2", encode_request(CALLER, ReadIndex()), TIMEOUT)
+
+    assert authority.seen == []
