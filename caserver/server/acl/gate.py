@@ -34,6 +34,7 @@ DENIED = "Permission denied"  # Consul's text; clients look for it
 UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be checked
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
 SHA256_LEVEL = 3  # servers below it do not find a token that was created from its SHA-256
+_OVERFULL = 1.25  # entries for each token; then a table has many of tokens that have ended
 
 T = TypeVar("T")
 
@@ -229,7 +230,7 @@ class Gate:
 
 
 def _remember(known: dict[str, T], key: str, value: T, acl: ACLState) -> None:
-    if len(known) > len(acl.tokens):  # some entries belong to tokens that have ended
+    if len(known) > _OVERFULL * len(acl.tokens):
         known.clear()
     known[key] = value
 

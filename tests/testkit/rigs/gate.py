@@ -33,15 +33,19 @@ class Rig:
         self.log.commit(Initialize(self.now, CLUSTER_ID, stored(), sealed))
         self.log.commit(ACLInitialize(self.now, None, BUILTIN, None))
         self.hasher = TokenHasher(TokenKey(keyring))
-        self.gate = Gate(
+        self._settings = settings
+        self.gate = self.gate_with(self.hasher)
+        self.commits = 0
+
+    def gate_with(self, hasher: TokenHasher) -> Gate:
+        return Gate(
             self.log,
-            settings=lambda: settings,
-            hasher=self.hasher,
+            settings=lambda: self._settings,
+            hasher=hasher,
             refusals=Refusals(self.clock, log_refusal),
             clock=self.clock,
             datacenter="dc1",
         )
-        self.commits = 0
 
     def commit(self, make: object) -> None:
         self.commits += 1

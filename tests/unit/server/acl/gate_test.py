@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import PermissionDenied, Unavailable
-from caserver.server.acl.gate import admit
+from caserver.server.acl.gate import TokenHasher, admit
 from caserver.server.acl.permissions import (
     ACL_MODE,
     MANAGEMENT,
@@ -25,6 +25,7 @@ from caserver.server.acl.policy_text import parse_rules
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.keyring import Keyring
+from caserver.server.keys.token_key import TokenKey
 from caserver.server.state.stored.acl import ANONYMOUS_ID, ACLMode, ServiceIdentity
 from caserver.server.state.stored.commands import (
     DeleteToken,
@@ -297,3 +298,23 @@ def test_a_remembered_token_follows_each_change_of_itself_and_of_its_policy() ->
     own = rig.log.state.acl.tokens["a1"]
     rig.commit(SetToken("", rig.now, replace(own, service_identities=(ServiceIdentity("web"),)), own.modify_index))
     assert rig.gate.refusal(caller, web) is None
+
+
+def test_a_token_is_hashed_once_while_other_tokens_come_and_go() -> None:
+    rig = Rig()
+    rig.give("")
+    hashed = []
+
+    class CountingHasher(TokenHasher):
+        def hash(self, state, secret):
+            hashed.append(secret)
+            return rig.hasher.hash(state, secret)
+
+    gate = rig.gate_with(CountingHasher(TokenKey(KEYRING)))
+    other = Secret("another secret")
+    assert gate.is_valid(SECRET)
+
+    rig.commit(SetToken("", rig.now, token("a2", secret_hash=rig.hasher.hash(rig.log.state, other)), 0))
+
+    assert [gate.is_valid(secret) for secret in (other, SECRET, other)] == [True] * 3
+    assert hashed == [SECRET, other]
