@@ -17,6 +17,7 @@ from caserver.errors import CaserverError
 from caserver.health.facts import Fault
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.to_leader import LeaderClient, route
+from caserver.server.operations.ca import DROP_AFTER
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import PEER_TIMEOUT
 from caserver.server.replication.log import Log
@@ -51,7 +52,7 @@ class LeaderTrial:
             trial = _Trial(present, self._clock.monotonic(), asyncio.ensure_future(self._ask(leader, present)))
             self._latest = trial
         await wait_at_most(self._clock, PEER_TIMEOUT / 2, shielded(trial.asking))
-        if trial.asking.done():
+        if trial.asking.done() or route(self._log.state, self._log.leadership) != present:
             return ()
         reason = f"{leadership.node} gets no answer from the leader {leader}"
         return (Fault("LeaderUnreachable", reason, self._clock.monotonic() - trial.since),)
@@ -59,7 +60,8 @@ class LeaderTrial:
     async def _ask(self, leader: str, tried: object) -> None:
         """Repeat the request until it succeeds. So the age of a fault is exact, however seldom somebody looks."""
         while route(self._log.state, self._log.leadership) == tried:
-            with suppress(CaserverError):
-                await self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
+            with suppress(CaserverError, TimeoutError):
+                async with self._clock.timeout(DROP_AFTER):  # leaves that take longer are dropped, too
+                    await self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
                 return
             await wait_at_most(self._clock, _RETRY, self._log.changed(route, tried))

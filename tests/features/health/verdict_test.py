@@ -19,6 +19,7 @@ from caserver.health.codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
+from caserver.server.operations.ca import DROP_AFTER
 from caserver.server.operations.cluster import ReadAt, ReadIndex
 from caserver.server.providers.ports import Health
 from caserver.server.raft.ports import Leadership
@@ -343,14 +344,15 @@ async def test_every_server_names_a_follower_that_cannot_ask_its_leader(site, ou
     assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "failure"}
 
 
-async def test_an_answer_of_the_leader_ends_the_fault_of_a_follower_and_its_age(site):
-    leader = keep_from_leader(site, "n3", refused)
+@pytest.mark.parametrize("outcome", [refused, asyncio.Future], ids=["refused", "dropped"])
+async def test_an_answer_of_the_leader_ends_the_fault_of_a_follower_and_its_age(site, outcome):
+    leader = keep_from_leader(site, "n3", outcome)
     await site.while_time_passes(site.checks())
     await site.world.clock.advance(3 * GRACE)
 
     site.world.hop.servers["n1"] = leader
-    await site.world.clock.advance(1)
-    assert await site.of_route() == {}
+    await site.world.clock.advance(DROP_AFTER + 1)
+    assert await site.while_time_passes(site.of_route()) == {}
 
     keep_from_leader(site, "n3", refused)
     assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
@@ -367,8 +369,9 @@ async def test_a_fault_of_a_follower_that_has_ended_unseen_does_not_age_the_next
     assert await site.while_time_passes(site.of_route()) == {"LeaderUnreachable": "pending"}
 
 
-async def test_an_election_ends_the_age_of_a_followers_fault(site):
-    keep_from_leader(site, "n3", refused)
+@pytest.mark.parametrize("outcome", [refused, asyncio.Future], ids=["refused", "dropped"])
+async def test_an_election_ends_the_age_of_a_followers_fault(site, outcome):
+    keep_from_leader(site, "n3", outcome)
     await site.while_time_passes(site.checks())
     await site.world.clock.advance(3 * GRACE)
 
