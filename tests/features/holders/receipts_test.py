@@ -287,3 +287,16 @@ async def test_a_restarted_server_refuses_a_page_for_its_former_process_after_it
         await servers.exchange()
 
         assert len(servers.tables["n2"].of_holder(HONEST[0])) == 1
+
+
+async def test_the_shared_count_of_a_large_fleet_ends_with_its_leaves():
+    async with cluster() as world:
+        servers = Servers(world, most=10 * PAGE)
+        for number in range(20):
+            servers.send("n1", HONEST[number], *(f"s{service}" for service in range(HOLDER_LEAVES_MAX)))
+        state = world.log.state
+        assert servers.tables["n1"].reissued(state) == 20 * HOLDER_LEAVES_MAX
+
+        world.clock.jump(73 * 3600)
+
+        assert servers.tables["n1"].reissued(state) == 0
