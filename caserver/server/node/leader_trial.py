@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple
 
-from caserver.common.awaiting import shielded, wait_at_most
+from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
 from caserver.health.facts import Fault
@@ -60,8 +60,8 @@ class LeaderTrial:
     async def _ask(self, leader: str, tried: object) -> None:
         """Repeat the request until it succeeds. So the age of a fault is exact, however seldom somebody looks."""
         while route(self._log.state, self._log.leadership) == tried:
+            asking = self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
             with suppress(CaserverError, TimeoutError):
-                async with self._clock.timeout(DROP_AFTER):  # leaves that take longer are dropped, too
-                    await self._leader().ask(leader, Caller(source=self._log.leadership.node), ReadIndex())
+                await within(self._clock, DROP_AFTER, asking)  # leaves that take longer are dropped, too
                 return
             await wait_at_most(self._clock, _RETRY, self._log.changed(route, tried))
