@@ -207,6 +207,7 @@ class NoteCode(StrEnum):
     LOGIN_RISK = "LoginRisk", "finding subject"
     JWKS_NOT_FETCHED = "JWKSNotFetched", "has_keys reason"
     JWKS_NOT_CHECKED = "JWKSNotChecked", "level"
+    BINDING_RULE_HAS_TWIN = "BindingRuleHasTwin", "twins"
     NO_BINDING_RULE = "NoBindingRule", "method"
 
     # Partners.

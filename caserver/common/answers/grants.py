@@ -55,6 +55,7 @@ class ServiceGrant(TypedDict):
     DNSNames: list[str]
     IPAddresses: list[str]
     TTL: str
+    Checksum: int
     KeyType: NotRequired[str]
 
 

@@ -28,6 +28,7 @@ class Issuer(TypedDict):
     TTL: str
     Algorithm: Literal["ES256", "RS256"]
     RotationPeriod: str
+    Checksum: int
     Keys: list[IssuerKey]
     NextRotationAt: str | None
     Warnings: list[str]

@@ -59,6 +59,16 @@ def has_ambiguous_name(rule: BindingRule) -> bool:
     return len(_VARIABLE.findall(rule.bind_name)) > 1
 
 
+def twins_of(rule: BindingRule, rules: Iterable[BindingRule]) -> list[str]:
+    """Return the IDs of the other rules that give the same service under the same condition."""
+    return [other.id for other in rules if other.id != rule.id and meaning_of(other) == meaning_of(rule)]
+
+
+def meaning_of(rule: BindingRule) -> tuple[str, str]:
+    """Return what identifies a rule within its auth method, because rules have no names."""
+    return rule.bind_name, rule.selector.strip()
+
+
 def services_of(rules: Iterable[BindingRule], values: Values) -> tuple[str, ...]:
     """Return the services of a JWT by all matching rules; NotVerified if one of the names is not valid.
 

@@ -7,7 +7,7 @@
 * ``freshness``: stale and consistent reads, and blocking queries. ``shared_waits``: lets equal queries share one task.
 * ``signs``: signs of life during a long query. ``leader_watch``: ends the queries of a server that has lost its leader.
 * ``attendance``: counts a waiting query as a connected holder.
-  ``consent``: the parameters that override a trial of ML-DSA.
+  ``consent``: the parameters that override a trial of ML-DSA. ``cas``: the parameter of a conditional write.
 * ``checks/``: the verdict on health. ``metrics``: collects the values of the metrics.
   ``page_files``: loads the files of the page.
 """

@@ -32,6 +32,7 @@ class Parameter(Struct, frozen=True):
 
 
 Present = Literal["", "true"]
+Switch = Literal["", "true", "false", "1", "0", "t", "f"]
 FRESHNESS = (
     Parameter("stale", "Accepts the state of this server.", Present),
     Parameter("consistent", "A quorum confirms that the answer is the latest.", Present),
@@ -42,6 +43,9 @@ BLOCKING = (
     Parameter("wait", "Maximum wait: 5m by default, 10m at most.", Duration),
 )
 READ = (*FRESHNESS, *BLOCKING)
+SAME_INDEX = Parameter("cas", "ModifyIndex that the object must still have; 0 if it must not exist.", Index)
+SAME_CHECKSUM = Parameter("cas", "Checksum that the object must still have.", Index)
+PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", Switch)
 
 
 def needs(request: type[Request[Any]]) -> Permission | None:

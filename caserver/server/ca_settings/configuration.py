@@ -265,7 +265,9 @@ def in_spelling_of(given: Mapping[str, object], faults: list[Fault], form: Confi
         return faults
 
     def spelled(text: str) -> str:
-        return re.sub(rf"\b({'|'.join((*form.keys, *form.inner_keys, *SHARED_KEYS))})\b", _snake_case, text)
+        return re.sub(
+            rf"\b({'|'.join((*form.keys, *form.inner_keys, *SHARED_KEYS))})\b", lambda key: snake_case(key[0]), text
+        )
 
     return [
         replace(each, field=spelled(each.field), problem=spelled(each.problem), remedy=spelled(each.remedy))
@@ -273,9 +275,9 @@ def in_spelling_of(given: Mapping[str, object], faults: list[Fault], form: Confi
     ]
 
 
-def _snake_case(key: re.Match[str]) -> str:
+def snake_case(key: str) -> str:
     """``leaf_cert_ttl`` for ``LeafCertTTL``."""
-    return re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", key[0]).lower()
+    return re.sub(r"(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", key).lower()
 
 
 def seal(configuration: CAConfiguration, seals: ConfigurationSeals, nonce: bytes) -> StoredConfiguration:

@@ -132,6 +132,7 @@ class UpdatePolicy(Request[PolicyWritten], frozen=True):
 
     policy_id: str
     fields: PolicyFields
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
@@ -139,3 +140,4 @@ class RemovePolicy(Request[Removed], frozen=True):
     """Delete a policy, if it exists."""
 
     policy_id: str
+    cas: int | UnsetType = UNSET  # level 5

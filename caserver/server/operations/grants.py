@@ -41,6 +41,7 @@ class GrantRequest(Request[GrantChanged], frozen=True):
     names: Names
     ttl: int | None  # seconds; 0: LeafCertTTL; None: it stays
     dry_run: bool = False  # only plan
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET, UnsetType
+
 from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import OPERATOR_WRITE, SERVICE_WRITE
@@ -48,6 +50,7 @@ class ChangeIssuer(Request[IssuerChanged], frozen=True):
     ttl: int | None = None
     algorithm: Algorithm | None = None
     rotation_period: int | None = None
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=JWT_LEVEL)

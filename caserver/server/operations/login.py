@@ -51,6 +51,7 @@ class PutAuthMethod(Request[AuthMethodWritten], frozen=True):
     method: AuthMethod
     kind: str  # as the client wrote it; may be empty if the method exists
     fetches_keys: bool | UnsetType = UNSET  # the answer waits for a fetch of JWKSURL; level 5
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
@@ -58,6 +59,7 @@ class RemoveAuthMethod(Request[Removed], frozen=True):
     """Delete an auth method, if it exists, with its binding rules and tokens."""
 
     name: str
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
@@ -72,6 +74,7 @@ class UpdateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Replace a binding rule. An empty auth method means the present one."""
 
     rule: BindingRule
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
@@ -79,6 +82,7 @@ class RemoveBindingRule(Request[Removed], frozen=True):
     """Delete a binding rule, if it exists."""
 
     rule_id: str
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(None, ACL_TIMEOUT, writes=Writes.LOGIN)  # the handler checks the JWT

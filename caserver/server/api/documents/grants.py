@@ -10,10 +10,11 @@ from msgspec import UNSET, Meta, UnsetType
 from caserver.common.text.fields import short_duration
 from caserver.pki.granted_names import by_kind
 from caserver.server.api.documents.acl import duration_seconds
-from caserver.server.api.documents.ca import SIGN_MAX, Codes, Document, Duration
+from caserver.server.api.documents.ca import SIGN_MAX, Codes, Count, Document, Duration
 from caserver.server.operations.grants import Names
 from caserver.server.state.stored import model
 from caserver.server.state.views.leaf_contents import LeafGrant, check_ttl
+from caserver.server.state.views.versions import grant_checksum
 
 _Names = Annotated[
     tuple[str, ...],
@@ -55,13 +56,15 @@ class ServiceGrant(Document, frozen=True):
     dns_names: Annotated[tuple[str, ...], Meta(description="In addition to those of LeafDNSNames.")]
     ip_addresses: tuple[str, ...]
     ttl: Annotated[str, Meta(description="Empty for LeafCertTTL, which is also the upper limit.")]
+    checksum: Annotated[Count, Meta(description="For the parameter cas; 0 without a grant.")]
     key_type: Annotated[str, Meta(description="Absent for LeafKeyType.")] | UnsetType = UNSET
 
     @classmethod
     def of(cls, service: str, grant: model.ServiceGrant, key_type: str | UnsetType = UNSET) -> ServiceGrant:
         """Build the document."""
         names, addresses = by_kind(each.name for each in grant.claims)
-        return cls(service, names, addresses, short_duration(grant.ttl) if grant.ttl else "", key_type)
+        ttl = short_duration(grant.ttl) if grant.ttl else ""
+        return cls(service, names, addresses, ttl, grant_checksum(grant, key_type or ""), key_type)
 
 
 class ServiceGrants(Document, frozen=True):

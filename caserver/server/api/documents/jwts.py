@@ -10,10 +10,11 @@ from msgspec import Meta
 from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
 from caserver.pki.jwt_svid import AUDIENCES_MAX
-from caserver.server.api.documents.ca import Codes, Document, Duration, codes_of, instant
+from caserver.server.api.documents.ca import Codes, Count, Document, Duration, codes_of, instant
 from caserver.server.authority.jwts.keys import rotation_at
 from caserver.server.operations.jwts import JWTSigned
 from caserver.server.state.stored.jwt_issuer import Algorithm, JWTIssuer, JWTSettings
+from caserver.server.state.views.versions import issuer_checksum
 
 
 class JWTRequest(Document, frozen=True):
@@ -67,6 +68,7 @@ class Issuer(Document, frozen=True):
     ttl: Duration
     algorithm: Algorithm
     rotation_period: Duration
+    checksum: Annotated[Count, Meta(description="Of the settings, for the parameter cas; 0 while they are off.")]
     keys: tuple[IssuerKey, ...]
     next_rotation_at: datetime | None
     warnings: tuple[str, ...]
@@ -85,6 +87,7 @@ class Issuer(Document, frozen=True):
             ttl=short_duration(settings.ttl),
             algorithm=settings.algorithm,
             rotation_period=short_duration(settings.rotation_period),
+            checksum=issuer_checksum(issuer.settings),
             keys=tuple(keys),
             next_rotation_at=None if due is None else instant(due),
             warnings=warnings,

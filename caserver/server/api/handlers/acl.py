@@ -14,6 +14,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import ACLDisabled, InvalidRequest
 from caserver.server.acl.gate import unknown_token
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.cas import cas_of
 from caserver.server.api.documents.acl import (
     HIDDEN,
     Mode,
@@ -239,13 +240,13 @@ async def put_policy(node: NodeView, call: Call) -> Reply:
     fields = decode_policy(call.text)
     if fields.id.lower() not in {"", policy_id}:
         raise InvalidRequest("Bad request: Policy ID in URL and payload do not match")
-    return await _written_policy(node, call, UpdatePolicy(policy_id, fields))
+    return await _written_policy(node, call, UpdatePolicy(policy_id, fields, cas_of(node, call)))
 
 
 async def delete_policy(node: NodeView, call: Call) -> Reply:
     """Delete a policy. Tokens that had the policy lose its permissions."""
     policy_id = id_of(call.tail, "policy ID")
-    return await removed(node, call, RemovePolicy(policy_id))
+    return await removed(node, call, RemovePolicy(policy_id, cas_of(node, call)))
 
 
 def id_of(tail: str, what: str, *, fold: bool = True) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -38,6 +37,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.api import consent, status
 from caserver.server.api.attendance import attending
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
+from caserver.server.api.cas import configuration_cas
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.ca import (
     CSR,
@@ -103,7 +103,6 @@ from caserver.server.state.views.links import early_end
 
 PEM_TYPE = "application/pem-certificate-chain"  # RFC 8555 9.1
 _RETURNED_MAX = 32  # roots in a header
-_CAS = re.compile(r"[0-9]{1,19}")
 
 
 def check_enabled(node: NodeView) -> None:
@@ -400,7 +399,7 @@ def _configuration_change(call: Call) -> ChangeConfiguration:
 
 def _common_options(call: Call) -> dict[str, Any]:
     flag = call.options.flag
-    return {"cas": _cas(call), "force": flag("force"), "dry_run": flag("plan")}
+    return {"cas": configuration_cas(call), "force": flag("force"), "dry_run": flag("plan")}
 
 
 async def _planned(node: NodeView, call: Call, request: PlannedRequest | ShortenChains | WithdrawRoot) -> Reply:
@@ -410,15 +409,6 @@ async def _planned(node: NodeView, call: Call, request: PlannedRequest | Shorten
         request = replace(request, consent=consent.consent_of(node, call))
     caller = call.writer(node, request)
     return json_reply(node, call, Plan.of(await consent.while_awaited(node, call, caller, request)))
-
-
-def _cas(call: Call) -> int | None:
-    given = call.options.flags.get("cas", "")
-    if not given:
-        return None
-    if _CAS.fullmatch(given) is None:
-        raise InvalidQuery(f'Invalid cas value "{given}"; use the ModifyIndex of the configuration that was read')
-    return int(given)
 
 
 async def put_sign(node: NodeView, call: Call) -> Reply:

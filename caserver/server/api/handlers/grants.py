@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 from msgspec.structs import asdict
 
 from caserver.errors import InvalidRequest, Unavailable
@@ -12,6 +12,7 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api import consent
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.cas import cas_of
 from caserver.server.api.documents.ca import UNMARSHAL, codes_of, decode
 from caserver.server.api.documents.grants import (
     GrantChange,
@@ -49,10 +50,10 @@ async def put_service(node: NodeView, call: Call) -> Reply:
 
     A member that the body omits keeps its value.
     """
-    call.options.only("plan", *consent.PARAMETERS)
+    call.options.only("plan", "cas", *consent.PARAMETERS)
     given = decode(call.text, GrantChange, UNMARSHAL)
     ttl = None if given.ttl is None else read_ttl(given.ttl)
-    request: GrantRequest = ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan"))
+    request: GrantRequest = ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan"), _cas(node, call))
     if given.key_type is not None:
         require_level(node.log.state, node.log.leadership, MLDSA_LEVEL, "KeyType")
         request = _with_key_type(node, call, request, given.key_type)
@@ -61,11 +62,15 @@ async def put_service(node: NodeView, call: Call) -> Reply:
 
 async def delete_service(node: NodeView, call: Call) -> Reply:
     """Remove the DNS names, IP addresses, lifetime and key type that a service was given. It still gets leaves."""
-    call.options.only("plan", *consent.PARAMETERS)
-    request: GrantRequest = ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan"))
+    call.options.only("plan", "cas", *consent.PARAMETERS)
+    request: GrantRequest = ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan"), _cas(node, call))
     if node.log.state.level >= MLDSA_LEVEL:
         request = _with_key_type(node, call, request, "")
     return await _changed(node, call, request)
+
+
+def _cas(node: NodeView, call: Call) -> int | UnsetType:
+    return cas_of(node, call, "Checksum")
 
 
 def _with_key_type(node: NodeView, call: Call, request: GrantRequest, key_type: str) -> ChangeKeyGrant:

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 from math import ceil
 
+from msgspec.structs import replace
+
 from caserver.common.environment import epoch_seconds
 from caserver.common.notes import Note
 from caserver.errors import InvalidRequest, NotFound
 from caserver.pki.jwt_svid import checked_audiences, key_set
 from caserver.pki.spiffe import check_service_name
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.cas import cas_of
 from caserver.server.api.documents.acl import duration_seconds
 from caserver.server.api.documents.ca import UNMARSHAL, decode
 from caserver.server.api.documents.jwts import JWT, Discovery, Issuer, IssuerChange, JWTRequest, KeySet
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.jwts.issuer_url import cloud_warnings, lost_server, wrong_port
+from caserver.server.authority.jwts.settings import change_warnings, planned_settings
 from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.model import CAState
@@ -50,16 +54,16 @@ async def get_issuer(node: NodeView, call: Call) -> Reply:
 
 async def enable(node: NodeView, call: Call) -> Reply:
     """Turn JWT-SVIDs on, or change their settings."""
-    call.options.only()
+    call.options.only("plan", "cas")
     given = decode(call.text or "{}", IssuerChange, UNMARSHAL)
     ttl, period = _seconds(given.ttl, "TTL"), _seconds(given.rotation_period, "RotationPeriod")
-    return await _changed(node, call, ChangeIssuer(True, given.url, ttl, given.algorithm, period))
+    return await _configured(node, call, ChangeIssuer(True, given.url, ttl, given.algorithm, period))
 
 
 async def disable(node: NodeView, call: Call) -> Reply:
     """Turn JWT-SVIDs off, and erase their keys and settings."""
-    call.options.only()
-    return await _changed(node, call, ChangeIssuer(False))
+    call.options.only("plan", "cas")
+    return await _configured(node, call, ChangeIssuer(False))
 
 
 async def rotate(node: NodeView, call: Call) -> Reply:
@@ -68,11 +72,30 @@ async def rotate(node: NodeView, call: Call) -> Reply:
     return await _changed(node, call, RotateJWTKey(call.options.flag("force")))
 
 
+async def _configured(node: NodeView, call: Call, request: ChangeIssuer) -> Reply:
+    """A plan depends only on the state, so this server makes it."""
+    request = replace(request, cas=cas_of(node, call, "Checksum"))
+    if not call.options.flag("plan"):
+        return await _changed(node, call, request)
+    check_ca(node, call)
+    state = await fresh_state(node, call)
+    issuer = state.jwt or JWTIssuer()
+    settings = planned_settings(state, request)
+    warnings = () if settings == issuer.settings else tuple(change_warnings(state, issuer.settings, settings))
+    planned = replace(issuer, settings=settings) if settings else JWTIssuer()
+    return _change_reply(node, call, request, replace(state, jwt=planned), warnings)
+
+
 async def _changed(node: NodeView, call: Call, request: ChangeIssuer | RotateJWTKey) -> Reply:
     check_ca(node, call)
     answer = await node.leader.execute(call.writer(node, request, repr(request)), request)
     await reached(node, answer.index)
-    state, warnings = node.log.state, answer.warnings
+    return _change_reply(node, call, request, node.log.state, answer.warnings)
+
+
+def _change_reply(
+    node: NodeView, call: Call, request: ChangeIssuer | RotateJWTKey, state: CAState, warnings: tuple[Note, ...]
+) -> Reply:
     if isinstance(request, ChangeIssuer) and (request.url or request.algorithm) and state.jwt and state.jwt.settings:
         wrong = _wrong_port(node, state.jwt.settings.url)  # only now: with a proxy there, it would never end
         warnings += (wrong,) if wrong else tuple(cloud_warnings(state, node.settings().datacenter, state.jwt.settings))

@@ -12,11 +12,14 @@ from caserver.common.net import error_headers
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import first_few
 from caserver.errors import ErrorCode, InvalidRequest
 from caserver.health.facts import LoginRisk
+from caserver.server.acl.binding_rules import twins_of
 from caserver.server.acl.issuers.risks import open_rules, risks_of
 from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
+from caserver.server.api.cas import cas_of
 from caserver.server.api.documents.ca import codes_of, decode
 from caserver.server.api.documents.login import (
     AuthMethodAnswer,
@@ -107,7 +110,7 @@ async def put_auth_method(node: NodeView, call: Call) -> Reply:
         raise InvalidRequest("Bad request: AuthMethod Name in URL and payload do not match")
     if method.config.machine_claim:
         require_level(node.log.state, node.log.leadership, MACHINES_LEVEL, "MachineClaim")
-    request = PutAuthMethod(replace(method, name=method.name or call.tail), kind)
+    request = PutAuthMethod(replace(method, name=method.name or call.tail), kind, cas=cas_of(node, call))
     is_checked = call.options.flag("check")
     if is_checked and node.log.state.level >= KEY_CHECK_LEVEL:
         request = replace(request, fetches_keys=True)
@@ -147,7 +150,8 @@ def _warnings(node: NodeView, request: PutAuthMethod, answer: AuthMethodWritten)
 
 async def delete_auth_method(node: NodeView, call: Call) -> Reply:
     """Delete an auth method, its binding rules, and all tokens from logins with this method. Hosts stay."""
-    return await removed(node, call, RemoveAuthMethod(id_of(call.tail, "auth method name", fold=False)))
+    name = id_of(call.tail, "auth method name", fold=False)
+    return await removed(node, call, RemoveAuthMethod(name, cas_of(node, call)))
 
 
 # Binding rules --------------------------------------------------------------------------------------------------------
@@ -184,12 +188,12 @@ async def put_binding_rule(node: NodeView, call: Call) -> Reply:
     rule_id, rule = _rule_id(call), decode_binding_rule(call.text)
     if rule.id not in {"", rule_id}:
         raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
-    return await _written_rule(node, call, UpdateBindingRule(replace(rule, id=rule_id)))
+    return await _written_rule(node, call, UpdateBindingRule(replace(rule, id=rule_id), cas_of(node, call)))
 
 
 async def delete_binding_rule(node: NodeView, call: Call) -> Reply:
     """Delete a binding rule. Tokens from earlier logins stay valid."""
-    return await removed(node, call, RemoveBindingRule(_rule_id(call)))
+    return await removed(node, call, RemoveBindingRule(_rule_id(call), cas_of(node, call)))
 
 
 def _rule_id(call: Call) -> str:
@@ -197,6 +201,15 @@ def _rule_id(call: Call) -> str:
     if not _UUID.fullmatch(rule_id):
         raise InvalidRequest("failed acl binding rule lookup: index error: UUID must be 36 characters")
     return rule_id
+
+
+def _twin_warning(twins: list[str]) -> Note:
+    return Note(
+        NoteCode.BINDING_RULE_HAS_TWIN,
+        f"the auth method already has a rule with this service and selector: {first_few(twins)}. If you later tighten or "
+        f"delete only one of them, the other stays in force. Remove it with: caserver binding-rules delete {twins[0]}",
+        twins=twins,
+    )
 
 
 async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule | UpdateBindingRule) -> Reply:
@@ -207,6 +220,8 @@ async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule |
     is_new = isinstance(request, CreateBindingRule)
     risks = open_rules(method, [answer.rule], are_new=is_new) if is_checked and method else ()
     warnings = tuple(_risk_warning(risk) for risk in risks)
+    if is_checked and (twins := twins_of(answer.rule, node.log.state.acl.rules_of(answer.rule.auth_method))):
+        warnings += (_twin_warning(twins),)
     return json_reply(
         node, call, replace(BindingRuleAnswer.of(answer.rule), warnings=warnings, warning_codes=codes_of(warnings))
     )

@@ -26,7 +26,18 @@ from caserver.server.api.documents.login import (
     LoginRequest,
 )
 from caserver.server.api.handlers import acl, hosts, login, machines
-from caserver.server.api.route import FRESHNESS, KIB, LARGE_BODY_MAX, READ, Handler, Parameter, Present, Route, needs
+from caserver.server.api.route import (
+    FRESHNESS,
+    KIB,
+    LARGE_BODY_MAX,
+    READ,
+    SAME_INDEX,
+    Handler,
+    Parameter,
+    Present,
+    Route,
+    needs,
+)
 from caserver.server.operations.acl import (
     ChangeACLMode,
     CreatePolicy,
@@ -71,17 +82,22 @@ def _put(template: str, handler: Handler, request: type[Request[Any]], takes: ob
 def _put_method(template: str) -> Route:
     check = Parameter("check", "After the write, fetches JWKSURL, and adds Warnings to the answer.", Present)
     route = _put(template, login.put_auth_method, PutAuthMethod, AuthMethodChange, AuthMethodAnswer)
-    return replace(route, parameters=(check,))
+    return replace(route, parameters=(check, SAME_INDEX))
 
 
 def _put_rule(template: str, handler: Handler, request: type[CreateBindingRule | UpdateBindingRule]) -> Route:
-    check = Parameter("check", "Adds Warnings to the answer if the rule admits other customers of the issuer.", Present)
+    check = Parameter("check", "Adds Warnings to the answer if the rule admits strangers, or has a twin.", Present)
     return replace(_put(template, handler, request, BindingRuleChange, BindingRuleAnswer), parameters=(check,))
 
 
 def _delete(template: str, handler: Handler, request: type[Request[Removed]]) -> Route:
     """Return the route that sends ``request`` to the leader, and answers true."""
     return _route("DELETE", template, handler, needs(request), bool)
+
+
+def _conditional(route: Route) -> Route:
+    """Add the parameter cas."""
+    return replace(route, parameters=(*route.parameters, SAME_INDEX))
 
 
 def _with_rules(route: Route) -> Route:
@@ -112,8 +128,8 @@ _WHILE_ENABLED = (
     _with_rules(_put("/v1/acl/policy", acl.create_policy, CreatePolicy, PolicyChange, PolicyAnswer)),
     _get("/v1/acl/policy/name/{name}", acl.get_policy_by_name, MANAGEMENT, PolicyAnswer),
     _get("/v1/acl/policy/{id}", acl.get_policy, MANAGEMENT, PolicyAnswer),
-    _with_rules(_put("/v1/acl/policy/{id}", acl.put_policy, UpdatePolicy, PolicyChange, PolicyAnswer)),
-    _delete("/v1/acl/policy/{id}", acl.delete_policy, RemovePolicy),
+    _conditional(_with_rules(_put("/v1/acl/policy/{id}", acl.put_policy, UpdatePolicy, PolicyChange, PolicyAnswer))),
+    _conditional(_delete("/v1/acl/policy/{id}", acl.delete_policy, RemovePolicy)),
     # Logins
     Route("POST", "/v1/acl/login", login.log_in, answer=TokenAnswer, takes=LoginRequest),
     Route("POST", "/v1/acl/logout", login.log_out, answer=bool, body_max=KIB),
@@ -121,7 +137,7 @@ _WHILE_ENABLED = (
     _get("/v1/acl/auth-method/{name}", login.get_auth_method, ACL_READ, AuthMethodAnswer),
     _put_method("/v1/acl/auth-method"),
     _put_method("/v1/acl/auth-method/{name}"),
-    _delete("/v1/acl/auth-method/{name}", login.delete_auth_method, RemoveAuthMethod),
+    _conditional(_delete("/v1/acl/auth-method/{name}", login.delete_auth_method, RemoveAuthMethod)),
     _get(
         "/v1/acl/binding-rules",
         login.list_binding_rules,
@@ -131,8 +147,8 @@ _WHILE_ENABLED = (
     ),
     _put_rule("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule),
     _get("/v1/acl/binding-rule/{id}", login.get_binding_rule, ACL_READ, BindingRuleAnswer),
-    _put_rule("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule),
-    _delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule),
+    _conditional(_put_rule("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule)),
+    _conditional(_delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule)),
     Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
     _put("/v1/acl/join-token", hosts.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),
     _get("/v1/acl/hosts", hosts.list_hosts, ACL_READ, tuple[HostAnswer, ...]),

@@ -15,7 +15,7 @@ from caserver.server.api.documents.federation import (
 )
 from caserver.server.api.documents.jwts import JWT, Discovery, Issuer, IssuerChange, JWTRequest, KeySet
 from caserver.server.api.handlers import federation, jwts
-from caserver.server.api.route import FRESHNESS, LARGE_BODY_MAX, Handler, Parameter, Route, needs
+from caserver.server.api.route import FRESHNESS, LARGE_BODY_MAX, PLAN, SAME_CHECKSUM, Handler, Parameter, Route, needs
 from caserver.server.authority.federation import offers
 from caserver.server.operations.federation import ChangePartner, Federate
 from caserver.server.operations.jwts import ChangeIssuer, RotateJWTKey, SignJWT
@@ -69,8 +69,16 @@ FEDERATION_ROUTES: tuple[Route, ...] = (
 JWT_ROUTES: tuple[Route, ...] = (
     _write("PUT", "jwt", jwts.sign, SignJWT, answer=JWT, takes=JWTRequest),
     Route("GET", f"{_CA}jwt-issuer", jwts.get_issuer, OPERATOR_READ, answer=Issuer, parameters=FRESHNESS),
-    _write("PUT", "jwt-issuer", jwts.enable, ChangeIssuer, answer=Issuer, takes=IssuerChange),
-    _write("DELETE", "jwt-issuer", jwts.disable, ChangeIssuer, answer=Issuer),
+    _write(
+        "PUT",
+        "jwt-issuer",
+        jwts.enable,
+        ChangeIssuer,
+        answer=Issuer,
+        takes=IssuerChange,
+        parameters=(PLAN, SAME_CHECKSUM),
+    ),
+    _write("DELETE", "jwt-issuer", jwts.disable, ChangeIssuer, answer=Issuer, parameters=(PLAN, SAME_CHECKSUM)),
     _write("PUT", "jwt-issuer/rotate", jwts.rotate, RotateJWTKey, answer=Issuer, parameters=(_FORCE,)),
     Route("GET", "/.well-known/openid-configuration", jwts.get_discovery, answer=Discovery, parameters=FRESHNESS),
     Route("GET", jwts.KEYS_PATH, jwts.get_keys, answer=KeySet, parameters=FRESHNESS),

@@ -78,12 +78,15 @@ from caserver.server.api.metrics import Metrics
 from caserver.server.api.route import (
     FRESHNESS,
     LARGE_BODY_MAX,
+    PLAN,
     READ,
+    SAME_CHECKSUM,
     SIGN_BODY_MAX,
     Handler,
     Parameter,
     Present,
     Route,
+    Switch,
     needs,
 )
 from caserver.server.api.routes import openapi
@@ -98,7 +101,6 @@ from caserver.server.operations.post_quantum import MakeTrial, ReadTrial
 from caserver.server.operations.request import Request
 from caserver.server.operations.revocation import DismissHolders
 
-_Flag = Literal["", "true", "false", "1", "0", "t", "f"]
 _Refused = Annotated[str, Meta(max_length=0)]
 
 _IGNORED = "Of Consul; has no effect."
@@ -107,26 +109,27 @@ _CACHED = Parameter("cached", _IGNORED, Present)
 _FILTER = Parameter("filter", "Of Consul; refused.", _Refused)
 _CHANGE = (
     Parameter("cas", "ModifyIndex that the configuration must still have.", Index),
-    Parameter("force", "Rotates even if the handshake proof of the new chain failed.", _Flag),
+    Parameter("force", "Rotates even if the handshake proof of the new chain failed.", Switch),
 )
 _ROOT = Parameter("root", "ID of the root.")
 _SERVICE = Parameter("service", "Name of the service.")
 _HOLDER = Parameter("holder", "Names the caller in plans, in place of its address.")
 _CLEANUP = Parameter("id", "ID of the cleanup.")
-_PLAN = Parameter("plan", "Answers what would happen, and changes nothing.", _Flag)
 _ALLOW_WITHDRAWN = Parameter(
-    "allow-withdrawn-root", "Lets a withdrawn root return once its former intermediates have expired.", _Flag
+    "allow-withdrawn-root", "Lets a withdrawn root return once its former intermediates have expired.", Switch
 )
-_SHORTEN = Parameter("shorten", "Only shortens the chains that end at the root; withdraw it some seconds later.", _Flag)
-_PATCH = Parameter("patch", "Only the named settings would change.", _Flag)
+_SHORTEN = Parameter(
+    "shorten", "Only shortens the chains that end at the root; withdraw it some seconds later.", Switch
+)
+_PATCH = Parameter("patch", "Only the named settings would change.", Switch)
 _WITHOUT_CROSS_SIGNING = Parameter(
-    "without-cross-signing", "Proxies reject new leaves until they know the new root.", _Flag
+    "without-cross-signing", "Proxies reject new leaves until they know the new root.", Switch
 )
 _CONSENT = (
     Parameter(
         consent.REFUSAL, "Services that may refuse the trial of ML-DSA, with commas between percent-encoded names."
     ),
-    Parameter(consent.UNCHECKED, "Changes to ML-DSA although nobody could check some services.", _Flag),
+    Parameter(consent.UNCHECKED, "Changes to ML-DSA although nobody could check some services.", Switch),
 )
 
 
@@ -152,7 +155,7 @@ def _configure(method: str, name: str, handler: Handler, body: object, option: P
 
 
 def _grant(method: str, handler: Handler, body: object = None) -> Route:
-    route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, _PLAN, *_CONSENT)
+    route = _action("/v1/connect/ca/service/", handler, ChangeGrant, GrantResult, PLAN, SAME_CHECKSUM, *_CONSENT)
     return replace(route, method=method, takes=body, variable="service")
 
 
@@ -172,7 +175,7 @@ ROUTES: tuple[Route, ...] = (
         media_answer=connect_ca.PEM_TYPE,
         parameters=(
             *READ,
-            Parameter("pem", "Answers with one PEM file.", _Flag),
+            Parameter("pem", "Answers with one PEM file.", Switch),
             Parameter(
                 "servers", "Names the servers in headers; waits only while X-Caserver-Servers-Index has this value."
             ),
@@ -193,16 +196,16 @@ ROUTES: tuple[Route, ...] = (
         parameters=FRESHNESS,
         protected=True,
     ),
-    _configure("PUT", "configuration", connect_ca.put_configuration, ConfigurationChange, _PLAN),
-    _configure("PATCH", "configuration", connect_ca.patch_configuration, ConfigurationPatch, _PLAN),
+    _configure("PUT", "configuration", connect_ca.put_configuration, ConfigurationChange, PLAN),
+    _configure("PATCH", "configuration", connect_ca.patch_configuration, ConfigurationPatch, PLAN),
     _configure("PUT", "plan", connect_ca.plan_configuration, ConfigurationPatch, _PATCH),
-    _change("rotate", connect_ca.rotate_root, ca.RotateRoot, *_CHANGE, _PLAN, _WITHOUT_CROSS_SIGNING),
+    _change("rotate", connect_ca.rotate_root, ca.RotateRoot, *_CHANGE, PLAN, _WITHOUT_CROSS_SIGNING),
     _action(
         "/v1/connect/ca/csr",
         connect_ca.make_csr,
         ca.MakeCSR,
         CSR,
-        Parameter("discard", "Erases its key instead.", _Flag),
+        Parameter("discard", "Erases its key instead.", Switch),
         Parameter("subject", "Its subject, as /C=DE/O=Example/CN=Mesh CA or by RFC 4514. A key that waits stays."),
     ),
     replace(
@@ -211,16 +214,16 @@ ROUTES: tuple[Route, ...] = (
             connect_ca.install_chain,
             ca.InstallChain,
             *_CHANGE,
-            _PLAN,
+            PLAN,
             _WITHOUT_CROSS_SIGNING,
             _ALLOW_WITHDRAWN,
         ),
         media_takes=connect_ca.PEM_TYPE,
     ),
-    _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, _PLAN),
-    _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, _PLAN, *_CONSENT),
-    _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, _PLAN, _ROOT),
-    _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, _PLAN, _ROOT, _SHORTEN),
+    _change("renew-intermediate", connect_ca.renew_intermediate, ca.RenewIntermediate, *_CHANGE, PLAN),
+    _change("undo", connect_ca.undo_rotation, ca.UndoRotation, *_CHANGE, PLAN, *_CONSENT),
+    _change("distrust", connect_ca.distrust_root, ca.DistrustRoot, *_CHANGE, PLAN, _ROOT),
+    _change("withdraw", connect_ca.withdraw_root, ca.WithdrawRoot, PLAN, _ROOT, _SHORTEN),
     _action(
         "/v1/connect/ca/revoke",
         revocation.revoke,
@@ -228,19 +231,21 @@ ROUTES: tuple[Route, ...] = (
         revocation.RevocationStatus,
         Parameter("host", "Name or ID of a stolen host; also needs acl:write."),
         Parameter("accessor-id", "Accessor ID of a stolen token; also needs acl:write."),
-        Parameter("bar", "With accessor-id: also bars the subject that has got the token by a login.", _Flag),
+        Parameter("bar", "With accessor-id: also bars the subject that has got the token by a login.", Switch),
         Parameter("service", "Service whose key was copied."),
-        Parameter("all", "The keys of all present roots were stolen.", _Flag),
-        Parameter("leave-root", "With all: also gives up roots that caserver has not generated.", _Flag),
+        Parameter("all", "The keys of all present roots were stolen.", Switch),
+        Parameter("leave-root", "With all: also gives up roots that caserver has not generated.", Switch),
         Parameter("step", "The last step to take; wait for MayWithdraw before each later one.", RevocationStep),
-        Parameter("force", "Cuts off holders that are behind or unknown after the reissue window.", _Flag),
+        Parameter("force", "Cuts off holders that are behind or unknown after the reissue window.", Switch),
         Parameter("delivered", "Partners that have got the present bundle as a file, with commas between them."),
-        Parameter("finish", "Lets the leader take all further steps, and ends a hold.", _Flag),
-        Parameter("hold", "Lets the leader take no further step.", _Flag),
+        Parameter("finish", "Lets the leader take all further steps, and ends a hold.", Switch),
+        Parameter("hold", "Lets the leader take no further step.", Switch),
         Parameter("settle", "With finish: the least time that programs get to load each step.", Duration),
-        Parameter("skip-away", "With finish: does not wait for the holders that are away now.", _Flag),
-        Parameter("blocked", "Alone: you stop watching, and a repetition of your request only gets the result.", _Flag),
-        _PLAN,
+        Parameter("skip-away", "With finish: does not wait for the holders that are away now.", Switch),
+        Parameter(
+            "blocked", "Alone: you stop watching, and a repetition of your request only gets the result.", Switch
+        ),
+        PLAN,
     ),
     _report("/v1/connect/ca/revocation", revocation.get_revocation, revocation.RevocationStatus),
     _action(
@@ -249,8 +254,8 @@ ROUTES: tuple[Route, ...] = (
         DismissHolders,
         HolderGroup,
         Parameter("name", "A holder as lists show it, or the name or ID of a host."),
-        Parameter("vanished", "All ephemeral machines that are away.", _Flag),
-        _PLAN,
+        Parameter("vanished", "All ephemeral machines that are away.", Switch),
+        PLAN,
     ),
     Route(
         "PUT",
@@ -321,12 +326,12 @@ ROUTES: tuple[Route, ...] = (
     _report("/v1/connect/ca/forecast", connect_ca.get_forecast, Forecast, *FRESHNESS),
     _report("/v1/connect/ca/cleanup", connect_ca.get_cleanups, Cleanups),
     _action("/v1/connect/ca/cleanup/forget", connect_ca.forget_cleanup, ca.AbandonCleanup, Success, _CLEANUP),
-    _action("/v1/connect/ca/deny", denials.deny, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
-    _action("/v1/connect/ca/allow", denials.allow, ca.ChangeDenial, denials.Denial, _SERVICE, _PLAN),
+    _action("/v1/connect/ca/deny", denials.deny, ca.ChangeDenial, denials.Denial, _SERVICE, PLAN),
+    _action("/v1/connect/ca/allow", denials.allow, ca.ChangeDenial, denials.Denial, _SERVICE, PLAN),
     _report("/v1/connect/ca/services", grants.list_services, ServiceGrants, *FRESHNESS),
     _grant("PUT", grants.put_service, GrantChange),
     _grant("DELETE", grants.delete_service),
-    _action("/v1/connect/ca/renew", grants.renew, RenewLeaves, GrantResult, _SERVICE, _PLAN),
+    _action("/v1/connect/ca/renew", grants.renew, RenewLeaves, GrantResult, _SERVICE, PLAN),
     Route(
         "POST",
         "/v1/connect/ca/grants",
@@ -431,8 +436,8 @@ ROUTES: tuple[Route, ...] = (
         "/v1/operator/checks",
         get_checks,
         Checks,
-        Parameter("try", "First makes trial signatures, and fetches key sets.", _Flag),
-        Parameter("details", "Adds the checks that have passed, and facts about the cluster.", _Flag),
+        Parameter("try", "First makes trial signatures, and fetches key sets.", Switch),
+        Parameter("details", "Adds the checks that have passed, and facts about the cluster.", Switch),
     ),
     _report("/v1/operator/raft/configuration", operator.get_raft_configuration, RaftConfiguration, *FRESHNESS),
     replace(
@@ -488,7 +493,7 @@ ROUTES: tuple[Route, ...] = (
         needs(cluster.CommitRestore),
         parameters=(
             Parameter("report", "Answers with the effects, as /v1/snapshot/plan does.", Present),
-            Parameter(consent.UNCHECKED, "Lets the backup bring ML-DSA back without a trial.", _Flag),
+            Parameter(consent.UNCHECKED, "Lets the backup bring ML-DSA back without a trial.", Switch),
         ),
         media_takes="application/octet-stream",
         body_max=ARCHIVE_MAX,

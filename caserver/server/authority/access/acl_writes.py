@@ -6,6 +6,7 @@ refuses the command and the leader decides again.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
@@ -19,9 +20,17 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.gathering import Gathering, host_that_can_wait
 from caserver.server.authority.access.limits import admitted
 from caserver.server.authority.writes import Attempt, DecideAgain, Write
-from caserver.server.operations.acl import ModeStored, PolicyWritten, TokenWritten
+from caserver.server.operations.acl import ModeStored, PolicyWritten, RemovePolicy, TokenWritten, UpdatePolicy
 from caserver.server.operations.ca import Removed
-from caserver.server.operations.login import AuthMethodWritten, BindingRuleWritten, HostWritten
+from caserver.server.operations.login import (
+    AuthMethodWritten,
+    BindingRuleWritten,
+    HostWritten,
+    PutAuthMethod,
+    RemoveAuthMethod,
+    RemoveBindingRule,
+    UpdateBindingRule,
+)
 from caserver.server.operations.request import Answer, Request
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ACLState, Policy
@@ -36,6 +45,8 @@ _log = structlog.get_logger("caserver.authority.acl_writes")
 
 # Returns the command that does what a request asks, or the answer if there is nothing to do.
 Decide = Callable[[CAState, Caller, Any], ACLCommand | Removed]
+# These take turns. The command of a deletion names no index, so it must not follow a change that is still on its way.
+_Conditional = UpdatePolicy | RemovePolicy | PutAuthMethod | RemoveAuthMethod | UpdateBindingRule | RemoveBindingRule
 # Finds what an answer shows by the ID in the record of its request.
 _FINDERS: Mapping[type[Answer], Callable[[ACLState, str], object]] = {
     TokenWritten: lambda acl, found: acl.tokens.get(found),
@@ -53,6 +64,7 @@ class ACLWrites:
         self._log = log
         self._gate = gate
         self._gathering = Gathering(clock)
+        self._turn = asyncio.Lock()
         self._pending = 0  # bytes that the commands on their way add to the state
 
     @property
@@ -73,7 +85,10 @@ class ACLWrites:
             self.require_key()
 
         answer = await write.once(
-            partial(self._commit, decide, write, request), repeated=partial(_answer_of, request), prepare=require_ready
+            partial(self._commit, decide, write, request),
+            repeated=partial(_answer_of, request),
+            prepare=require_ready,
+            turn=self._turn if isinstance(request, _Conditional) else None,
         )
         _log.info("ACL write", operation=type(request).__name__, source=write.caller.source, subject=_subject(answer))
         return answer

@@ -57,10 +57,12 @@ from caserver.server.state.stored.commands import (
     SetBindingRule,
     SetToken,
 )
-from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule
+from caserver.server.state.stored.login import SUBJECT_CLAIM, AuthMethod, BindingRule, JWTConfig
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.versions import index_of, require_version
 
-_LOCAL, _GLOBAL = "local", "global"
+_GLOBAL = "global"
+LOCALITIES = ("local", _GLOBAL)
 _METHOD_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 
 _log = structlog.get_logger("caserver.authority.logins")
@@ -96,31 +98,25 @@ class Logins:
 
     def _put_method(self, state: CAState, caller: Caller, request: PutAuthMethod) -> ACLCommand:
         method, known = request.method, state.acl.auth_method(request.method.name)
-        if not method.name:
-            raise InvalidRequest("Invalid Auth Method: no Name is set")
-        if not _METHOD_NAME.fullmatch(method.name):
-            raise InvalidRequest(
-                "Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed"
-            )
+        check_method_name(method.name)
+        require_version(request.cas, index_of(known), "the auth method")
         _check_type(request.kind, known)
         check_description(method.description)
         _check_token_settings(method)
-        public = public_part(method.config)
-        check_config(replace(public, jwks=method.config.jwks))  # a set with a whole private key is the wrong file
-        check_machine_claim(public)
-        method = replace(method, config=public)
-        if not public.bound_issuer:
+        method = replace(method, config=checked_config(method.config))
+        if not method.config.bound_issuer:
             require_level(state, self._log.leadership, LOGINS_LEVEL, "an auth method without BoundIssuer")
         for rule in state.acl.rules_of(method.name):
             try:
                 _check_rule(rule, method)
             except InvalidRequest as exc:
                 raise InvalidRequest(f"binding rule {rule.id} would not work any more; change it first: {exc}") from exc
-        return SetAuthMethod(caller.request_id, self._writes.now, method, 0 if known is None else known.modify_index)
+        return SetAuthMethod(caller.request_id, self._writes.now, method, index_of(known))
 
     def _remove_method(self, state: CAState, caller: Caller, request: RemoveAuthMethod) -> ACLCommand | Removed:
-        if state.acl.auth_method(request.name) is None:
+        if (known := state.acl.auth_method(request.name)) is None:
             return Removed(state.index)
+        require_version(request.cas, index_of(known), "the auth method")
         return DeleteAuthMethod(caller.request_id, self._writes.now, request.name)
 
     # -- binding rules
@@ -132,6 +128,7 @@ class Logins:
 
     def _update_rule(self, state: CAState, caller: Caller, request: UpdateBindingRule) -> ACLCommand:
         rule, known = request.rule, state.acl.binding_rules.get(request.rule.id)
+        require_version(request.cas, index_of(known), "the binding rule")
         if known is None:
             raise NotFound(f"cannot find binding rule {rule.id}")
         if rule.auth_method.lower() not in {"", known.auth_method.lower()}:
@@ -153,6 +150,7 @@ class Logins:
     def _remove_rule(self, state: CAState, caller: Caller, request: RemoveBindingRule) -> ACLCommand | Removed:
         if request.rule_id not in state.acl.binding_rules:
             return Removed(state.index)
+        require_version(request.cas, index_of(state.acl.binding_rules[request.rule_id]), "the binding rule")
         return DeleteBindingRule(caller.request_id, self._writes.now, request.rule_id)
 
     # -- login and logout
@@ -195,6 +193,22 @@ class Logins:
         return DeleteToken(caller.request_id, self._writes.now, token.accessor_id)
 
 
+def check_method_name(name: str) -> None:
+    """Raise InvalidRequest unless an auth method may have this name."""
+    if not name:
+        raise InvalidRequest("Invalid Auth Method: no Name is set")
+    if not _METHOD_NAME.fullmatch(name):
+        raise InvalidRequest("Invalid Auth Method: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
+
+
+def checked_config(config: JWTConfig) -> JWTConfig:
+    """Return the configuration of an auth method as it is stored; InvalidRequest."""
+    public = public_part(config)
+    check_config(replace(public, jwks=config.jwks))  # a set with a whole private key is the wrong file
+    check_machine_claim(public)
+    return public
+
+
 def _check_rule(rule: BindingRule, method: AuthMethod) -> None:
     check_rule(rule, method.config)
     check_machine_rule(rule, method)
@@ -211,7 +225,7 @@ def _check_type(given: str, known: AuthMethod | None) -> None:
 
 
 def _check_token_settings(method: AuthMethod) -> None:
-    if method.locality not in {"", _LOCAL, _GLOBAL}:
+    if method.locality not in {"", *LOCALITIES}:
         raise InvalidRequest("Invalid Auth Method: TokenLocality should be one of 'local' or 'global'")
     given, least, most = (format_go_duration(float(each)) for each in (method.token_lifetime, EXPIRES_MIN, EXPIRES_MAX))
     if method.token_lifetime < EXPIRES_MIN:

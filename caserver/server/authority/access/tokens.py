@@ -75,6 +75,7 @@ from caserver.server.state.stored.commands import (
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Reason
+from caserver.server.state.views.versions import index_of, require_version
 
 EXPIRES_MIN, EXPIRES_MAX = 60, 24 * 3600  # seconds (Consul's defaults)
 BOOTSTRAP_DESCRIPTION = "Bootstrap Token (Global Management)"
@@ -355,7 +356,8 @@ class Tokens:
     async def _write_policy(
         self, decide: Callable[..., ACLCommand], write: Write, request: CreatePolicy | UpdatePolicy
     ) -> Answer:
-        _check_policy(request.fields)
+        check_policy_name(request.fields.name)
+        check_description(request.fields.description)
         grants = await self._workers.run(parse_rules, request.fields.rules)
         return await self._writes.manage(partial(decide, grants), write, request)
 
@@ -374,6 +376,7 @@ class Tokens:
         if not _UUID.fullmatch(policy_id):
             raise InvalidRequest("Policy ID invalid UUID")
         known, namesake = state.acl.policies.get(policy_id), state.acl.policy_named(fields.name)
+        require_version(request.cas, index_of(known), "the policy")
         if known is None:
             raise NotFound(f"cannot find policy {policy_id}")
         if namesake is not None and namesake.id != known.id:
@@ -387,6 +390,7 @@ class Tokens:
             raise InvalidRequest("Delete operation not permitted on the builtin global-management policy")
         if request.policy_id not in state.acl.policies:
             return Removed(state.index)
+        require_version(request.cas, index_of(state.acl.policies[request.policy_id]), "the policy")
         return DeletePolicy(caller.request_id, self._writes.now, request.policy_id)
 
 
@@ -455,12 +459,12 @@ def _expiry(fields: TokenFields, now: int) -> int | None:
     return expires_at
 
 
-def _check_policy(fields: PolicyFields) -> None:
-    if not fields.name:
+def check_policy_name(name: str) -> None:
+    """Raise InvalidRequest unless a policy may have this name."""
+    if not name:
         raise InvalidRequest("Invalid Policy: no Name is set")
-    if not _POLICY_NAME.fullmatch(fields.name):
+    if not _POLICY_NAME.fullmatch(name):
         raise InvalidRequest("Invalid Policy: invalid Name. Only alphanumeric characters, '-' and '_' are allowed")
-    check_description(fields.description)
 
 
 def _check_builtin(fields: PolicyFields, known: Policy) -> None:

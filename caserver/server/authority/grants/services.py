@@ -32,6 +32,7 @@ from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import check_ttl, settings_of
+from caserver.server.state.views.versions import grant_checksum, require_version
 
 SERVICES_MAX = 5000  # with a grant
 _NOTICE = 25  # seconds until an agent reads the roots again, which announce the change
@@ -79,6 +80,7 @@ class ServiceGrants:
             _refuse_pattern(state, request.service)
         command: RenewService | SetServiceGrant = RenewService(request_id, now, request.service)
         if isinstance(request, GrantRequest):
+            require_version(request.cas, grant_checksum(former, former_type), "the grant of the service")
             if request.names.is_given:
                 self._guard.require()  # the clock decides whether a former owner still has a name
             grant = _wanted(state, request, former, now)

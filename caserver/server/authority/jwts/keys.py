@@ -7,24 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from functools import partial
-from urllib.parse import urlsplit
 
 import structlog
-from msgspec.structs import asdict, replace
 
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
-from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
-from caserver.common.text.fields import short_duration
-from caserver.errors import CaserverError, Conflict, InvalidRequest, NotInitialized
+from caserver.errors import CaserverError, Conflict, NotInitialized
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
-from caserver.server.acl.auth_methods import is_safe_url
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.jwts.issuer_url import refuse_document
+from caserver.server.authority.jwts.settings import change_warnings, planned_settings
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.keys.seals import JWTSeals
@@ -32,15 +27,9 @@ from caserver.server.operations.jwts import ChangeIssuer, IssuerChanged, RotateJ
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log, commit_once
 from caserver.server.state.stored.commands import AddJWTKeys, SetJWTSettings
-from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.jwt_issuer import (
-    PERIOD_MAX,
-    PERIOD_MIN,
-    TTL_MAX,
-    TTL_MIN,
     Algorithm,
     JWTIssuer,
-    JWTSettings,
     SigningKey,
 )
 from caserver.server.state.stored.model import CAState
@@ -50,7 +39,6 @@ PUBLISHED_FOR = 300  # seconds before a key signs: five refresh hints (SPIFFE Fe
 OFF = "JWT-SVIDs are off; to turn them on, run: caserver connect ca jwt-issuer enable"
 _CHECK_EVERY, _RETRY = 60.0, 2.0  # seconds
 _SKEW = 60  # seconds by which a time in the state may be ahead without a wrong clock
-_URL_MAX = 255  # characters
 _KEY_TYPES = {"ES256": ("ec", 256), "RS256": ("rsa", 2048)}
 
 _log = structlog.get_logger("caserver.authority.jwts")
@@ -145,15 +133,13 @@ class JWTKeys:
     async def _configure(self, request: ChangeIssuer, attempt: Attempt) -> tuple[Note, ...]:
         """Store the settings, and return the warnings."""
         state, caller = attempt.state, attempt.caller
-        if state.active_root is None:
-            raise NotInitialized("the CA is not initialized yet; try again in a moment")
         former = state.jwt.settings if state.jwt else None
-        settings = _wanted(former or JWTSettings(), request) if request.enabled else None
+        settings = planned_settings(state, request)
         if settings == former:
             return ()
         await attempt.commit_once(SetJWTSettings(caller.request_id, epoch_seconds(self._clock), former, settings))
         _log.warning("JWT-SVIDs configured" if settings else "JWT-SVIDs turned off", source=caller.source)
-        return tuple(_warnings(state, former, settings))
+        return tuple(change_warnings(state, former, settings))
 
     async def _rotate(self, write: Write, request: RotateJWTKey) -> IssuerChanged:
         decide = partial(self._rotate_now, request)
@@ -170,47 +156,4 @@ class JWTKeys:
             raise Conflict(f"verifiers may lack the next key for {left} s more; wait, or add -force")
         return await self._add(
             attempt.commit_once, issuer, issuer.settings.algorithm, rotates=True, request_id=request_id
-        )
-
-
-def _wanted(former: JWTSettings, request: ChangeIssuer) -> JWTSettings:
-    """Return the settings after a request; InvalidRequest."""
-    given = {name: value for name, value in asdict(request).items() if name != "enabled" and value is not None}
-    settings = replace(former, **given)
-    for name, seconds, least, most in (
-        ("TTL", settings.ttl, TTL_MIN, TTL_MAX),
-        ("RotationPeriod", settings.rotation_period, PERIOD_MIN, PERIOD_MAX),
-    ):
-        if not least <= seconds <= most:
-            raise InvalidRequest(f"{name}: {seconds}s is not from {short_duration(least)} to {short_duration(most)}")
-    url = settings.url
-    if url and not (url.isascii() and len(url) <= _URL_MAX and is_safe_url(url) and not set(url) & set("?#")):
-        raise InvalidRequest("URL: write it as https://HOST[:PORT][/PATH], without a user, a query or a fragment")
-    refuse_document(request.url or "")  # a stored one must not block other changes
-    return settings
-
-
-def _warnings(state: CAState, former: JWTSettings | None, settings: JWTSettings | None) -> Iterator[Note]:
-    if settings is None:
-        yield Note(
-            NoteCode.JWT_KEYS_ERASED,
-            "the keys are erased, so verifiers refuse all tokens as soon as they have fetched the keys again",
-        )
-        return
-    if former and former.url not in ("", settings.url):
-        yield Note(
-            NoteCode.ISSUER_URL_CHANGES,
-            f"verifiers that expect the issuer {former.url} refuse new tokens",
-            former=former.url,
-        )
-    if urlsplit(settings.url).path.strip("/"):
-        yield Note(
-            NoteCode.ISSUER_NEEDS_PROXY,
-            f"your proxy must pass {settings.url.rstrip('/')}/.well-known/ on to /.well-known/ of the servers",
-            url=settings.url,
-        )
-    if former is None and state.active_root is not None and state.active_root.custody.top_key is not Keeper.STATE:
-        yield Note(
-            NoteCode.JWT_KEY_ON_DISKS,
-            "the signing key is not in Vault or the HSM: the disks and backups of the servers hold it, sealed",
         )

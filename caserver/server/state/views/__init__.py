@@ -7,4 +7,5 @@
 * ``hosts``: finds a host by name or ID. ``contacts``: detects cloned and silent hosts.
 * ``held_keys``: the keys that were held below an external root. ``key_fates``: warns of keys that an HSM will destroy.
 * ``partner_views``: which partners have confirmed our roots. ``restore_report``: what a restore brings back or removes.
+* ``versions``: tells a conditional write whether its object has changed.
 """
