@@ -72,6 +72,8 @@ ROWS = (
     *_kept("setup.commands", "uninstall", needs=System.LINUX),
     Row("server", "agent", "programs.agent", needs=System.LINUX),
     *_kept("programs.agent", "validate", needs=System.UNIX),
+    Row("apply", "", "apply.commands", needs=System.UNIX),
+    Row("export", "", "apply.commands", needs=System.UNIX),
     *_kept("programs.agent", "keygen", "reload", "version"),
     *_kept("programs.workload", "workload", needs=System.LINUX),
     *_kept("programs.signer", "signer", needs=System.LINUX),

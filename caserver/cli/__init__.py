@@ -6,7 +6,8 @@
 * ``released/``: the frozen output of the long spellings, such as ``connect ca rotate``.
 * ``secret/``: changes, seals and imports the cluster secret. ``setup/``: ``init``, ``install`` and ``uninstall``.
 * ``storage/``: ``backup``, ``restore``, ``recover``, ``migrate`` and ``audit verify``.
-* ``programs/``: ``server``, ``workload``, ``signer``, ``validate`` and ``reload``. ``page/``: ``ui``.
+* ``programs/``: ``server``, ``workload``, ``signer``, ``validate`` and ``reload``.
+* ``apply/``: ``apply`` and ``export``. ``page/``: ``ui``.
 * ``access/``: tokens, policies, logins, hosts and ``review``.
 * ``ca/``: ``status``, ``doctor``, ``rotate``, ``revoke``, and the commands for roots, leaves, services and partners.
 * ``cluster/``: the list of servers, ``upgrade``, and the keys in use. ``manual/``: help and completion.

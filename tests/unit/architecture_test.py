@@ -47,6 +47,7 @@ ROOMS = {
         "setup",
         "storage",
         "programs",
+        "apply",
         "page",
         "access",
         "ca",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, TypeVar, cast
 
@@ -44,6 +44,9 @@ WrittenT = TypeVar("WrittenT", "AuthMethodAnswer", "BindingRuleAnswer")
 
 METHODS = Collection("auth method", "auth-methods", routes.DELETE_ACL_AUTH_METHOD_BY_NAME)
 RULES = Collection("binding rule", "binding-rules", routes.DELETE_ACL_BINDING_RULE_BY_ID)
+AMBIGUOUS_NAME = (
+    "different JWTs can get the same service if the values of the variables may contain the text between them"
+)
 
 
 def _write(acl: ACL, action: Phrase, route: Endpoint[WrittenT, BodyT], body: BodyT) -> WrittenT:
@@ -105,15 +108,20 @@ def _create_method(acl: ACL) -> None:
 def _write_method(
     acl: ACL, action: Phrase, route: Endpoint[AuthMethodAnswer, AuthMethodChange], change: AuthMethodChange
 ) -> None:
+    method = _write(acl, action, route, change)
+    for text in config_warnings(method.get("Config") or {}, is_new="config" in acl.parsed.given):
+        complain(f"Warning: {text}")
+    acl.show(method, _method_text)
+
+
+def config_warnings(config: JWTConfig, *, is_new: bool = True) -> Iterator[str]:
+    """Yield the warnings about a stored configuration that the servers do not send."""
     from caserver.pki.jws import USABLE_KEYS, unusable_keys  # noqa: PLC0415 - loads the certificate library
 
-    method = _write(acl, action, route, change)
-    config = method.get("Config") or {}
-    if "config" in acl.parsed.given and not config.get("BoundIssuer"):
-        complain("Warning: without BoundIssuer, only JWTs that name no issuer can log in")
+    if is_new and not config.get("BoundIssuer"):
+        yield "without BoundIssuer, only JWTs that name no issuer can log in"
     if config.get("JWKS") and (names := unusable_keys(config["JWKS"])):
-        complain(f"Warning: these keys of JWKS are left out: {names}. A key must be {USABLE_KEYS}, and fit its alg")
-    acl.show(method, _method_text)
+        yield f"these keys of JWKS are left out: {names}. A key must be {USABLE_KEYS}, and fit its alg"
 
 
 def read_method(acl: ACL, name: str) -> AuthMethodAnswer:
@@ -185,10 +193,7 @@ def _rule_document(acl: ACL, rule: BindingRuleChange) -> BindingRuleChange:
         if flag in acl.parsed.given:
             rule[name] = acl.parsed.text(flag)
     if (rule.get("BindName") or "").count("${") > 1:
-        complain(
-            "Warning: different JWTs can get the same service if the values of the variables may contain the text "
-            "between them"
-        )
+        complain(f"Warning: {AMBIGUOUS_NAME}")
     return rule
 
 

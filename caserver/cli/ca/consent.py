@@ -12,7 +12,9 @@ from caserver.cli.printers import progress
 from caserver.pki.post_quantum.parameters import MLDSA
 
 _NAMES_MLDSA = re.compile(rf'["=]{MLDSA}\b')
-_TIMEOUT = 150  # seconds; a new leader begins the trial again, so the usual 60 s could end before the change is made
+TRIAL_TIMEOUT = (
+    150  # seconds; a new leader begins the trial again, so the usual 60 s could end before the change is made
+)
 _REFUSAL = Flag(
     "allow-refusal",
     "Change to ML-DSA although these services have refused the trial, and will break. Separate them with commas.",
@@ -40,7 +42,7 @@ class Waiting:
     def __init__(self, parsed: Parsed, values: str = "") -> None:
         """``values`` are the settings of the request, as any text."""
         self._may_try = bool(_NAMES_MLDSA.search(values) or consent_query(parsed))
-        self.read_timeout = _TIMEOUT if self._may_try else 0  # for ``API``
+        self.read_timeout = TRIAL_TIMEOUT if self._may_try else 0  # for ``API``
 
     @contextmanager
     def notice(self) -> Iterator[None]:

@@ -33,6 +33,7 @@ Act
     rotate      Replace the root CA while traffic flows
     revoke      End the certificates of a stolen host, token or key
     config      Show the settings of the CA; set them
+    apply       Bring settings, services and policies to what a file declares
     backup      Save the whole CA to a file
     restore     Bring the CA back from such a file
 

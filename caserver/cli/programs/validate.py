@@ -1,10 +1,11 @@
-"""``caserver validate``: check the files of a server or of a workload agent."""
+"""``caserver validate``: check the files of a server, of a workload agent, or for ``apply``."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
 
+from caserver.cli.apply.mesh import declares_mesh, read_mesh
 from caserver.cli.calls.api import client_settings
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
@@ -15,6 +16,9 @@ from caserver.common.settings.sources import Keys, gather
 from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings
 from caserver.server.config.device_settings import missing_parts
+
+_OF_SERVERS = {"data_dir", "peer", "connect"}  # keys
+_OF_WORKLOADS = {"workload", "servers", "join_file", "state_dir"}
 
 
 def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -33,14 +37,16 @@ def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
-    """Check the files of a server or a workload agent, which their keys tell apart; InvalidConfig for faults."""
+    """Check the files of any kind, which their keys tell apart; InvalidConfig for faults."""
+    paths = [*parsed.texts("config-file"), *parsed.arguments]
+    again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
+    if declares_mesh(again, unless=_OF_SERVERS | _OF_WORKLOADS):
+        return read_mesh(paths).warnings_alone()
     try:
         config = load(parsed, environ, parsed.arguments, check_expiry=True)
     except InvalidConfig:
-        paths = [*parsed.texts("config-file"), *parsed.arguments]
-        again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
         keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
-        if keys & {"data_dir", "peer", "connect"} or not keys & {"workload", "servers", "join_file", "state_dir"}:
+        if keys & _OF_SERVERS or not keys & _OF_WORKLOADS:
             raise
     else:
         return [*config.warnings, *missing_parts(config.connect.pkcs11, config.connect.ca_provider)]

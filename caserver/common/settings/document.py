@@ -11,7 +11,8 @@ import re
 import sys
 import textwrap
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
@@ -73,15 +74,39 @@ class Document(Struct, frozen=True):
 def read(path: Path, *, file_format: str | None = None) -> Document:
     """Read one file. Its suffix tells the format unless ``file_format`` (hcl or json) is given."""
     name, suffix = str(path), f".{file_format}" if file_format else path.suffix.lower()
+    text = _text_of(path, suffix, MAX_BYTES)
+    if isinstance(text, Document):
+        return text
+    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
+
+
+def read_declarations(path: Path, *, listed: Collection[str], limit: int) -> Document:
+    """Read a file that declares many objects, and may repeat the blocks in ``listed``.
+
+    The result has lines for JSON, too. The path of an item of a list ends with the number of the item, from 1.
+    """
+    suffix = path.suffix.lower()
+    text = _text_of(path, suffix, limit)
+    if isinstance(text, Document):
+        return text
+    reader = _Declarations(str(path), text, listed)
+    if suffix == ".hcl":
+        return _read(str(path), reader)
+    found = parse_json(str(path), text, max_values=limit)
+    return found if found.faults else Document(found.name, found.values, reader.lines_of_json())
+
+
+def _text_of(path: Path, suffix: str, limit: int) -> str | Document:
+    """Return the text of a file, or a document with the reason why it has none."""
+    name = str(path)
     if suffix not in SUFFIXES and _is_missing(path):  # such as a directory of settings
         return _failed(name, "does not exist", "check the path")
     if suffix not in SUFFIXES:
         return _failed(name, "the file name does not tell the format", "name the file *.hcl or *.json")
     try:
-        text = read_text(path, may_be_empty=suffix == ".hcl", limit=MAX_BYTES)
+        return read_text(path, may_be_empty=suffix == ".hcl", limit=limit)
     except Unreadable as exc:
         return _failed(name, f"cannot be read ({exc.strerror})", exc.remedy)
-    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
 
 
 def _is_missing(path: Path) -> bool:
@@ -118,7 +143,16 @@ def parse_hcl(name: str, text: str, *, is_file: bool = False) -> Document:
 
 def hcl_string(text: str) -> str:
     """Return a text in quotes, such that ``parse_hcl`` reads it unchanged."""
-    return re.sub(r"([$%])\{", r"\1\1{", json.dumps(text, ensure_ascii=False))
+    escaped = "".join(map(_written, text))
+    return '"' + re.sub(r"([$%])\{", r"\1\1{", escaped) + '"'
+
+
+def _written(character: str) -> str:
+    if character in _SIMPLE_ESCAPES.values():
+        return json.dumps(character)[1:-1]
+    if character.isprintable():
+        return character
+    return f"\\u{ord(character):04x}" if character <= "\uffff" else f"\\U{ord(character):08x}"
 
 
 def parse_policy(name: str, text: str) -> Document:
@@ -173,6 +207,7 @@ class _HCL:
 
     _tokens = re.compile(_TOKENS.replace("TEXT", r'[^"\\\n]++'), re.VERBOSE)
     _unfinished: Mapping[str, tuple[str, str]] = _UNFINISHED
+    _listed: Collection[str] = _LISTED
 
     def __init__(self, name: str, text: str, *, is_file: bool) -> None:
         self._name, self._text, self._is_file = name, text, is_file
@@ -276,7 +311,7 @@ class _HCL:
             path = (*path, self._key())
         self._expect("{")
         existing = target.get(path[-1])
-        if not labelled and path[-1] in _LISTED:
+        if not labelled and path[-1] in self._listed:
             self._listed_block(target, path, line)
         elif not labelled and path in self._blocks and isinstance(existing, dict):
             # Consul merges blocks of one name. Two blocks with the same label are a copy-and-paste mistake.
@@ -295,13 +330,17 @@ class _HCL:
         return {}
 
     def _listed_block(self, target: dict[str, object], path: KeyPath, line: int) -> None:
-        block = self._table(path)
         found = target.setdefault(path[-1], [])
+        block = self._table(self._item(path, len(found) if isinstance(found, list) else 0, line))
         self.lines.setdefault(path, line)
         if isinstance(found, list):
             found.append(block)
         else:
             self._repeated(path, line)
+
+    def _item(self, path: KeyPath, _earlier: int, _line: int) -> KeyPath:
+        """Return the path of the next item of a list."""
+        return path
 
     def _table(self, path: KeyPath) -> dict[str, object]:
         values: dict[str, object] = {}
@@ -343,7 +382,7 @@ class _HCL:
     def _list(self, path: KeyPath) -> list[object]:
         items: list[object] = []
         while self._token.kind != "]":
-            items.append(self._value(path))
+            items.append(self._value(self._item(path, len(items), self._line(self._token.at))))
             if self._token.kind != "]":
                 self._expect(",")
         self._advance()
@@ -384,6 +423,26 @@ class _HCL:
         where = f"{self._name}:{line}"
         if len(self.faults) < _FAULTS_MAX:
             self.faults.append(Fault(f"{where}: {'.'.join(path)}" if path else where, problem, remedy))
+
+
+class _Declarations(_HCL):
+    """Reader that knows the line of each item of a list."""
+
+    def __init__(self, name: str, text: str, listed: Collection[str]) -> None:
+        super().__init__(name, text, is_file=False)
+        self._listed = listed
+
+    def lines_of_json(self) -> Mapping[KeyPath, int]:
+        """Return the lines of the keys in valid JSON, which is nearly a value of HCL."""
+        with suppress(_SyntaxFault):
+            self._advance()
+            self._value(())
+        return self.lines
+
+    def _item(self, path: KeyPath, earlier: int, line: int) -> KeyPath:
+        item = (*path, str(earlier + 1))
+        self.lines[item] = line
+        return item
 
 
 class _PolicyHCL(_HCL):

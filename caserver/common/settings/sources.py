@@ -165,7 +165,7 @@ def gather(
     ``file_format`` (hcl or json) overrides the suffixes of all files.
     """
     settings = Settings(keys)
-    for path in _files(paths, settings, file_format):
+    for path in files_in(paths, settings, file_format):
         _overlay_file(settings, path, file_format)
     _overlay_environment(settings, environ)
     for name, value in flags.items():
@@ -175,7 +175,8 @@ def gather(
     return settings
 
 
-def _files(paths: Sequence[str], settings: Settings, file_format: str | None) -> list[Path]:
+def files_in(paths: Sequence[str], settings: Settings, file_format: str | None = None) -> list[Path]:
+    """Return the files, and those in the directories. ``settings`` gets the faults and warnings."""
     found: list[Path] = []
     for name in paths:
         path = Path(name)

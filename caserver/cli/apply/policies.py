@@ -1,0 +1,119 @@
+"""The block ``policy``: the rules that give permissions to tokens."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from caserver.cli.apply.blocks import Block
+from caserver.cli.apply.cluster import Cluster, Guard, Stored
+from caserver.cli.apply.hcl import Table
+from caserver.cli.apply.plan import Declared, Difference, Kind, Plan, Write, without_defaults
+from caserver.cli.apply.token_access import Policy, TokenAccess
+from caserver.cli.calls import routes
+from caserver.server.acl.policy_text import parse_rules
+from caserver.server.authority.access.tokens import check_description, check_policy_name
+from caserver.server.state.stored.acl import MANAGEMENT_ID, MANAGEMENT_NAME
+
+if TYPE_CHECKING:
+    from caserver.common.answers.acl import PolicyChange
+
+_Difference = Difference[Policy, Policy]
+_BUILT_IN = "is the name of the built-in policy, which no file declares"
+
+
+class Policies(Kind[Policy, Policy]):
+    """A policy is known by its name. An update keeps its ID, so its tokens keep the policy."""
+
+    key = "policy"
+
+    def read(self, name: str, block: Block) -> Policy:
+        """The indentation of the rules and their line ends do not count."""
+        with block.checking():
+            check_policy_name(name)
+        description = block.text("description", check_description)
+        rules = _plain(block.fields.text("rules") or "")
+        with block.checking("rules"):
+            parse_rules(rules)
+        if block.fields.spelling("rules") is None:
+            block.fault("rules", "is missing", 'for a policy without permissions, write rules = ""')
+        datacenters = block.fields.texts("datacenters")
+        block.finish()
+        return Policy(description, rules, tuple(sorted(set(datacenters))))
+
+    def warnings_alone(self, declarations: Mapping[str, Mapping[str, Declared[Policy]]]) -> list[str]:
+        """This is no fault, because a cluster may have renamed its built-in policy."""
+        declared = declarations[self.key].get(MANAGEMENT_NAME)
+        return [f"{declared.block.origin}: {MANAGEMENT_NAME} {_BUILT_IN}"] if declared else []
+
+    def stored(self, cluster: Cluster) -> dict[str, Stored[Policy]]:
+        """The list has no rules, so each policy needs a request."""
+        listed = cluster.read(routes.GET_ACL_POLICIES)
+        return {policy["Name"]: _read(cluster, policy["ID"]) for policy in listed if policy["ID"] != MANAGEMENT_ID}
+
+    def wanted(self, declared: Declared[Policy], _present: Policy | None) -> Policy:
+        """The block is the whole policy."""
+        return declared.value
+
+    def shown(self, value: Policy) -> Table:
+        """Show the rules even if they are empty."""
+        others = without_defaults({"description": value.description, "datacenters": value.datacenters})
+        return {**others, "rules": value.rules}
+
+    def plan(self, plan: Plan, differences: Sequence[_Difference], stored: Mapping[str, Stored[Policy]]) -> None:
+        """Refuse a change that locks the caller out, also halfway: no second run could complete or undo it."""
+        built_in = plan.cluster.read(routes.GET_ACL_POLICY_BY_ID.of(MANAGEMENT_ID))["Name"]
+        tokens = TokenAccess(plan.cluster, {policy.id: policy.value for policy in stored.values()})
+        done: dict[str, Policy | None] = {}
+        for difference in sorted(differences, key=lambda found: bool(tokens.lost_by_caller(_edit(found)))):
+            change = self.change(difference)
+            block = difference.block
+            if block and difference.name == built_in:
+                block.fault("", _BUILT_IN, "leave it out")
+            elif not (lost := tokens.lost_by_caller(done | _edit(difference))):
+                done |= _edit(difference)
+            elif block:
+                block.fault("", f"takes {lost} away from your own token", "keep that rule, or use another token")
+            else:
+                reason = f"-prune would take {lost} away from your own token; declare the policy, or use another token"
+                plan.refusals.append((change.title, reason))
+            plan.writes.append(Write(change, partial(_write, plan.cluster, difference)))
+        plan.access += tokens.changes(done)
+
+
+def _edit(difference: _Difference) -> dict[str, Policy | None]:
+    """Return the new content of a policy by its ID. A new policy has no token yet."""
+    return {difference.stored.id: difference.wanted} if difference.stored.id else {}
+
+
+def _plain(rules: str) -> str:
+    text = textwrap.dedent(rules.replace("\r\n", "\n")).strip()
+    return text and f"{text}\n"
+
+
+def _read(cluster: Cluster, policy_id: str) -> Stored[Policy]:
+    answer = cluster.read(routes.GET_ACL_POLICY_BY_ID.of(policy_id))
+    datacenters = tuple(sorted(set(answer.get("Datacenters") or ())))
+    policy = Policy(answer["Description"], _plain(answer.get("Rules", "")), datacenters)
+    return Stored(policy, answer["ModifyIndex"], policy_id)
+
+
+def _write(cluster: Cluster, difference: _Difference) -> None:
+    """A new policy needs no condition, because the leader refuses a second one with its name."""
+    policy_id = difference.stored.id
+    guard = Guard(cluster, difference.stored, partial(_read, cluster, policy_id))
+    if (policy := difference.wanted) is None:
+        cluster.send(routes.DELETE_ACL_POLICY_BY_ID.of(policy_id), query=guard.condition())
+        return
+    body: PolicyChange = {
+        "Name": difference.name,
+        "Description": policy.description,
+        "Rules": policy.rules,
+        "Datacenters": list(policy.datacenters),
+    }
+    if policy_id:
+        cluster.send(routes.PUT_ACL_POLICY_BY_ID.of(policy_id), body, guard.condition())
+    else:
+        cluster.send(routes.PUT_ACL_POLICY, body)

@@ -1,0 +1,236 @@
+"""The block ``service``: the granted names, the lifetime and the key type of a service's leaves."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
+
+from caserver.cli.apply.blocks import Block
+from caserver.cli.apply.ca_settings import CASettings, effective
+from caserver.cli.apply.cluster import Cluster, Guard, Stored
+from caserver.cli.apply.hcl import Table
+from caserver.cli.apply.plan import Declarations, Declared, Difference, Kind, Plan, Write, refused_at, without_defaults
+from caserver.cli.calls import routes
+from caserver.common.former_sentences.notes import notes_of
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
+from caserver.common.text.fields import go_duration, short_duration
+from caserver.common.text.quoting import first_few
+from caserver.pki.granted_names import by_kind, read_address, read_dns_name
+from caserver.pki.post_quantum.parameters import LEAF_KEY_TYPES
+from caserver.pki.spiffe import check_service_name
+from caserver.server.authority.grants.claims import NAMES_MAX
+from caserver.server.authority.grants.services import SERVICES_MAX
+from caserver.server.state.stored.login import Claim
+from caserver.server.state.stored.model import Effective
+from caserver.server.state.views.leaf_contents import NameRules, check_ttl
+
+if TYPE_CHECKING:
+    from caserver.common.answers.grants import GrantChange, ServiceGrant
+
+
+class Grant(NamedTuple):
+    """All that a service is granted."""
+
+    names: frozenset[str] = frozenset()  # DNS names and IP addresses
+    ttl: int = 0  # seconds; 0: LeafCertTTL
+    key_type: str = ""
+
+
+class Service(NamedTuple):
+    """A declared grant."""
+
+    grant: Grant
+    shared: bool  # the consent that new names have other owners; the cluster does not show it
+
+
+_NO_GRANT = Grant()
+_Difference = Difference[Service, Grant]
+
+
+class Services(Kind[Service, Grant]):
+    """An empty block declares that a service has no grant."""
+
+    key = "service"
+
+    def read(self, name: str, block: Block) -> Service:
+        """Read names in their one spelling."""
+        with block.checking():
+            check_service_name(name)
+        names = frozenset((*_names(block, "dns_names", read_dns_name), *_names(block, "ip_addresses", read_address)))
+        if len(names) > NAMES_MAX:
+            block.fault("dns_names", f"the service has {len(names)} names and addresses", f"give at most {NAMES_MAX}")
+        ttl = block.fields.duration("ttl", 0)
+        with block.checking("ttl"):
+            check_ttl(ttl)
+        key_type = block.fields.text("key_type", one_of=LEAF_KEY_TYPES) or ""
+        shared = block.fields.flag("shared")
+        block.finish()
+        return Service(Grant(names, int(ttl), key_type), shared)
+
+    def check_together(self, declared: Sequence[Declared[Service]]) -> None:
+        """Each owner of a name must consent, so that the order of the writes does not matter."""
+        owners: dict[str, list[str]] = {}
+        for service in declared:
+            for name in service.value.grant.names:
+                owners.setdefault(name, []).append(service.name)
+        for service in (service for service in declared if not service.value.shared):
+            for name in sorted(name for name in service.value.grant.names if len(owners[name]) > 1):
+                other = next(owner for owner in owners[name] if owner != service.name)
+                remedy = "remove it from one of them, or set shared = true in both if each may pose as the other"
+                service.block.fault("", f"{name} also belongs to the service {other}", remedy)
+        if len(declared) > SERVICES_MAX:
+            declared[SERVICES_MAX].block.fault("", f"is one more than {SERVICES_MAX} services", "use leaf_dns_names")
+
+    def warnings_alone(self, declarations: Declarations) -> Iterator[str]:
+        """These are no faults, because a grant stays when the settings of the CA change."""
+        settings = effective({"LeafCertTTL": "8760h"}, declarations)
+        for service in declarations[self.key].values():
+            for key, problem in _conflicts(service.name, _NO_GRANT, service.value.grant, settings):
+                yield f"{service.block.origin}: {key}: {problem}; a cluster that lacks this grant refuses it"
+
+    def stored(self, cluster: Cluster) -> dict[str, Stored[Grant]]:
+        """One request reads all grants."""
+        return {grant["Service"]: _stored(grant) for grant in cluster.read(routes.GET_CA_SERVICES)["Services"]}
+
+    def wanted(self, declared: Declared[Service], _present: Grant | None) -> Grant | None:
+        """The block is the whole grant."""
+        return None if declared.value.grant == _NO_GRANT else declared.value.grant
+
+    def shown(self, value: Grant) -> Table:
+        """Sort the names."""
+        names, addresses = by_kind(sorted(value.names))
+        ttl = short_duration(value.ttl) if value.ttl else ""
+        return without_defaults({"dns_names": names, "ip_addresses": addresses, "ttl": ttl, "key_type": value.key_type})
+
+    def exported(self, values: Mapping[str, Grant]) -> dict[str, Table]:
+        """Add the consent for names that several services have."""
+        owners = Counter(name for grant in values.values() for name in grant.names)
+        return {
+            service: {
+                **self.shown(grant),
+                **without_defaults({"shared": any(owners[name] > 1 for name in grant.names)}),
+            }
+            for service, grant in values.items()
+        }
+
+    def plan(self, plan: Plan, differences: Sequence[_Difference], stored: Mapping[str, Stored[Grant]]) -> None:
+        """Delete first, and free each name that moves to another service before that one takes it."""
+        edits = [_Edit(plan.cluster, difference) for difference in differences]
+        moving = {name for edit in edits for name in edit.lost} & {name for edit in edits for name in edit.gained}
+        _ask_leader(plan, edits, moving)
+        count = len(stored) + sum(bool(edit.after != _NO_GRANT) - bool(edit.before != _NO_GRANT) for edit in edits)
+        if count > SERVICES_MAX:
+            plan.refusals.append((self.key, f"{count} services would have a grant; the limit is {SERVICES_MAX}"))
+        first: list[Write] = []
+        then: list[Write] = []
+        for difference, edit in zip(differences, edits, strict=True):
+            change = self.change(difference)
+            if difference.wanted and edit.lost & moving:
+                first.append(Write(change, partial(edit.write, edit.before._replace(names=edit.before.names - moving))))
+            (then if difference.wanted else first).append(Write(change, partial(edit.write, edit.after)))
+        plan.writes += (*first, *then)
+
+
+def _names(block: Block, key: str, read: Callable[[str], str]) -> list[str]:
+    names = []
+    for text in block.fields.texts(key):
+        with block.checking(key):
+            names.append(read(text))
+    return names
+
+
+def _stored(answer: ServiceGrant) -> Stored[Grant]:
+    names = frozenset((*answer["DNSNames"], *answer["IPAddresses"]))
+    grant = Grant(names, int(go_duration(answer["TTL"] or "0")), answer.get("KeyType", ""))
+    return Stored() if grant == _NO_GRANT else Stored(grant, answer.get("Checksum", 0))
+
+
+def _conflicts(service: str, before: Grant, after: Grant, settings: Effective) -> Iterator[tuple[str, str]]:
+    """Yield key and problem for each new part of a grant that the settings of the CA do not allow."""
+    if after.ttl != before.ttl and after.ttl > settings.leaf_ttl:
+        yield "ttl", f"{short_duration(after.ttl)} is longer than leaf_cert_ttl, {short_duration(settings.leaf_ttl)}"
+    for name in sorted(after.names - before.names):
+        if problem := NameRules.of(settings, ()).fault(Claim(service, name)):
+            yield "dns_names", problem
+
+
+class _Edit:
+    """The requests that change one grant."""
+
+    def __init__(self, cluster: Cluster, difference: _Difference) -> None:
+        self.service = difference.name
+        self.before = difference.stored.value or _NO_GRANT
+        self.after = difference.wanted or _NO_GRANT
+        self.lost = self.before.names - self.after.names
+        self.gained = self.after.names - self.before.names
+        self.block = difference.block
+        self.shared = bool(difference.declared and difference.declared.value.shared)
+        self._cluster = cluster
+        self._route = routes.PUT_CA_SERVICE_BY_SERVICE.of(self.service)
+        self._guard = Guard(cluster, difference.stored, self._read)
+
+    def _read(self) -> Stored[Grant]:
+        """The plan of an empty change has the present grant. A list for each write would take quadratic time."""
+        nothing: GrantChange = {}
+        return _stored(self._cluster.send(self._route, nothing, {"plan": "true"})["Grant"])
+
+    def _body(self, grant: Grant) -> GrantChange:
+        present = self._guard.seen.value or _NO_GRANT
+        names, addresses = by_kind(sorted(grant.names))
+        body: GrantChange = {"DNSNames": list(names), "IPAddresses": list(addresses), "Shared": self.shared}
+        if grant.ttl != present.ttl:  # the present one may be longer than LeafCertTTL is now
+            body["TTL"] = short_duration(grant.ttl)
+        if grant.key_type != present.key_type:
+            body["KeyType"] = grant.key_type
+        return body
+
+    def planned(self, grant: Grant) -> tuple[list[Note], list[Note]]:
+        """Return the effects and the warnings of a change to ``grant``; CallFailed if the leader would refuse it."""
+        answer = self._cluster.send(self._route, self._body(grant), {"plan": "true", **self._cluster.consent})
+        effects = notes_of(answer["Effects"], answer.get("EffectCodes"))
+        return effects, notes_of(answer["Warnings"], answer.get("WarningCodes"))
+
+    def write(self, grant: Grant) -> None:
+        """Store a grant."""
+        answer = self._cluster.send(self._route, self._body(grant), self._guard.condition() | self._cluster.consent)
+        self._guard.seen = _stored(answer["Grant"])
+
+
+def _ask_leader(plan: Plan, edits: Sequence[_Edit], moving: Collection[str]) -> None:
+    """Let the leader plan each change, apart from the parts that need an earlier write of this plan."""
+    present = CASettings().stored(plan.cluster)[""].value or {}
+    longest = effective(present, {}).leaf_ttl
+    settings = effective(present, plan.declarations)
+    in_use: dict[str, str] = {}  # a moving name -> the service whose valid leaves have it
+    without_leaves = []
+    for edit in edits:
+        if edit.block and (conflicts := list(_conflicts(edit.service, edit.before, edit.after, settings))):
+            for key, problem in conflicts:
+                edit.block.fault(key, problem)
+            continue
+        ttl = edit.before.ttl if edit.after.ttl > longest else edit.after.ttl
+        names = edit.after.names - {name for name in edit.gained if name in moving and not edit.shared}
+        with refused_at(edit.block):
+            effects, warnings = edit.planned(edit.after._replace(names=names, ttl=ttl))
+            codes = {warning.code for warning in warnings}
+            plan.effects += (effect for effect in effects if effect.code is not NoteCode.NOTHING_CHANGES)
+            plan.warnings += (warning for warning in warnings if warning.code is not NoteCode.NO_LIVE_LEAF)
+            without_leaves += [edit.service] * (NoteCode.NO_LIVE_LEAF in codes and edit.after != _NO_GRANT)
+            in_use |= dict.fromkeys(edit.lost if NoteCode.GRANTED_NAMES_LOST in codes else (), edit.service)
+    _refuse_names_in_use(edits, in_use)
+    if without_leaves:
+        plan.warnings.append(f"these services have no live leaf; check their names: {first_few(without_leaves)}")
+
+
+def _refuse_names_in_use(edits: Sequence[_Edit], in_use: Mapping[str, str]) -> None:
+    """The leader would refuse these names only after the former owner has lost them."""
+    for edit in edits:
+        for name in sorted(edit.gained & in_use.keys()):
+            if edit.block and not edit.shared:
+                remedy = (
+                    "set shared = true if each may pose as the other, or add the name when those leaves have expired"
+                )
+                edit.block.fault("", f"valid leaves of the service {in_use[name]} have {name}", remedy)
