@@ -104,8 +104,17 @@ def read_mesh(paths: Sequence[str]) -> Mesh:
 
 def declares_mesh(paths: Sequence[str], *, unless: Collection[str]) -> bool:
     """Return whether files have blocks of a mesh, and none of the keys in ``unless``."""
-    keys = {key for document in _documents(paths, Settings(Keys((), (), ()))) for key in document.values}
+    documents = _documents(paths, Settings(Keys((), (), ())))
+    keys = {key for document in documents for key, value in document.values.items() if not _is_of_consul(key, value)}
     return keys.isdisjoint(unless) and any(fold(kind.key) in map(fold, keys) for kind in KINDS)
+
+
+def _is_of_consul(key: str, value: object) -> bool:
+    """Return whether a block registers a service with Consul's agent. A server ignores it, and it has no label."""
+    tables = value if isinstance(value, list) else [value]
+    return key == Services.key and any(
+        isinstance(table, dict) and isinstance(table.get("name"), str) for table in tables
+    )
 
 
 def _documents(paths: Sequence[str], listing: Settings) -> list[Document]:

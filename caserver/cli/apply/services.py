@@ -215,11 +215,12 @@ def _ask_leader(plan: Plan, edits: Sequence[_Edit], moving: Collection[str]) -> 
         names = edit.after.names - {name for name in edit.gained if name in moving and not edit.shared}
         with refused_at(edit.block):
             effects, warnings = edit.planned(edit.after._replace(names=names, ttl=ttl))
-            codes = {warning.code for warning in warnings}
             plan.effects += (effect for effect in effects if effect.code is not NoteCode.NOTHING_CHANGES)
             plan.warnings += (warning for warning in warnings if warning.code is not NoteCode.NO_LIVE_LEAF)
-            without_leaves += [edit.service] * (NoteCode.NO_LIVE_LEAF in codes and edit.after != _NO_GRANT)
-            in_use |= dict.fromkeys(edit.lost if NoteCode.GRANTED_NAMES_LOST in codes else (), edit.service)
+            if all(warning.code is not NoteCode.NO_LIVE_LEAF for warning in warnings):
+                in_use |= dict.fromkeys(edit.lost, edit.service)
+            elif edit.after != _NO_GRANT:
+                without_leaves.append(edit.service)
     _refuse_names_in_use(edits, in_use)
     if without_leaves:
         plan.warnings.append(f"these services have no live leaf; check their names: {first_few(without_leaves)}")

@@ -61,6 +61,8 @@ _SENTENCES = (
     (NoteCode.PARTNERS_CONFIRM, rf"the servers of {_PARTNERS} confirm the withdrawal.*"),
     (NoteCode.PARTNERS_CONFIRM, r"a partner accepts the stolen leaves until it has fetched .*"),  # release 0.3.0
     (NoteCode.PARTNERS_DROP_ROOT, rf"{_PARTNERS} drop the old root within a minute after the withdrawal.*"),
+    (NoteCode.NO_LIVE_LEAF, r"(?P<services>.+) has no live leaf; if you expected one, check the name"),
+    (NoteCode.NOTHING_CHANGES, r"Nothing changes\."),
     (NoteCode.REMOVE_FORMER_SECRETS, r"Round 3 .*"),
     (NoteCode.PEER_NOT_CONNECTED, r"(?P<server>\S+) is not connected: .*"),
     (NoteCode.SECRET_NOT_OPENED, r"the server goes on, but (?P<reason>.*)"),
@@ -77,6 +79,7 @@ _READERS: Mapping[str, Callable[[str], NoteValue]] = {  # of the values that are
     "partners": _listed,
     "replaces_jwt_keys": bool,
     "seconds": lambda text: int(text) if text else None,
+    "services": lambda text: [text],
     "tokens": lambda text: int(text or 0),
     "workloads": str.split,
 }

@@ -439,6 +439,10 @@ class _Declarations(_HCL):
             self._value(())
         return self.lines
 
+    def _outer_table(self, target: dict[str, object], path: KeyPath, line: int) -> dict[str, object]:
+        self._blocks.add(path)  # an empty block of the same kind may follow
+        return super()._outer_table(target, path, line)
+
     def _item(self, path: KeyPath, earlier: int, line: int) -> KeyPath:
         item = (*path, str(earlier + 1))
         self.lines[item] = line

@@ -65,7 +65,9 @@ def test_a_sentence_that_has_a_code_is_not_read():
         ("restart the agent to use it", "Other"),
         ("n4 is not connected: no attempt has ended yet", "PeerNotConnected"),
         ("n4 has caught up, and waits for its vote", "Other"),
-        ("service has no live leaf; if you expected one, check the name", "Other"),
+        ("service has no live leaf; if you expected one, check the name", "NoLiveLeaf"),
+        ("Nothing changes.", "NothingChanges"),
+        ("a.org is shared with the service db", "Other"),
     ],
 )
 def test_a_sentence_of_a_former_release_gets_its_code(sentence, code):

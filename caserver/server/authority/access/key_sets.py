@@ -148,7 +148,9 @@ class KeySets:
             known.keys, unusable = _keys_in(body)
             fault = ""
             if unusable not in ("", known.unusable):
-                _log.warning("keys of an auth method are left out", url=source[0], keys=unusable, usable=USABLE_KEYS)
+                _log.warning(
+                    "keys of an auth method are left out", url=_logged(source), keys=unusable, usable=USABLE_KEYS
+                )
             known.unusable = unusable
         except TimeoutError:
             fault = f"there is no answer within {TIMEOUT:g} s; check the firewall and HTTPS_PROXY of the servers"
@@ -159,9 +161,11 @@ class KeySets:
             known.fetching = None
         if fault and not known.fault:
             known.failing_since = known.fetched_at
-            _log.warning("keys of an auth method were not fetched", url=source[0], error=fault, known=len(known.keys))
+            _log.warning(
+                "keys of an auth method were not fetched", url=_logged(source), error=fault, known=len(known.keys)
+            )
         elif known.fault and not fault:
-            _log.info("keys of an auth method are fetched again", url=source[0], known=len(known.keys))
+            _log.info("keys of an auth method are fetched again", url=_logged(source), known=len(known.keys))
         known.fault = fault
 
 
@@ -182,3 +186,8 @@ def _keys_in(body: bytes) -> tuple[tuple[VerifyingKey, ...], str]:
 
 def _source(config: JWTConfig) -> Source:
     return config.jwks_url, config.jwks_ca_cert
+
+
+def _logged(source: Source) -> str:
+    """Return the URL without its query, which may be a secret."""
+    return source[0].partition("?")[0]

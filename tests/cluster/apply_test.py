@@ -1,0 +1,107 @@
+"""``apply`` with real servers: its guide, a leader that is killed during a run, and a cluster that is being upgraded."""
+
+import json
+import re
+import subprocess
+import sys
+
+from tests.testkit.manual import all_compared, compare, page, steps
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.processes.mixed_cluster import CURRENT, cli, lead, read, start
+from tests.testkit.processes.other_releases import FORMER, installed, prefix
+from tests.testkit.processes.region import Region
+
+SERVICES = "/v1/connect/ca/services"
+
+
+def test_the_guide(tmp_path):
+    with Region(tmp_path / "ca") as region:
+        region.init({f"ca{number}": f"127.0.0.{number}" for number in (1, 2, 3)}).wait_ready()
+        codes = []
+        for command in steps("guides/apply.md"):
+            code, printed = region.attempt(f"{{ {command}\n}}", within=60)
+            compare(command, printed)
+            codes.append(code)
+
+        assert codes == [0, 0, 0, 0, 0, 0, 0, 2]
+        assert "1 updated" in region.type("caserver apply mesh.hcl")
+        refusal = region.type("caserver config set LeafCertTTL=1h -token-file=prometheus.token", fails=True)
+        assert "operator:write" in refusal
+    all_compared("guides/apply.md")
+
+
+def test_the_example_of_the_reference_has_no_fault_and_no_warning(tmp_path):
+    (tmp_path / "mesh.hcl").write_text(re.search(r"(?s)```hcl\n(.+?)```", page("reference/mesh-file.md"))[1])
+
+    ended = run_cli("validate", str(tmp_path / "mesh.hcl"))
+
+    assert (ended.returncode, ended.stderr) == (0, "")
+
+
+def test_a_run_that_loses_its_leader_and_its_terminal_is_completed_by_the_next(tmp_path):
+    wanted = {f"s{number}": {"dns_names": [f"s{number}.org"]} for number in range(150)}
+    file = tmp_path / "mesh.json"
+    file.write_text(json.dumps({"service": wanted}))
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
+        leader = cluster.start_ready().leader()
+        asked = cluster.followers()[0]
+
+        def granted():
+            answer = asked.get(f"{SERVICES}?stale", token=MANAGEMENT)
+            return len(answer.json()["Services"])
+
+        command = [sys.executable, "-m", "caserver", "apply", f"-http-addr={asked.url}", f"-token={MANAGEMENT}", file]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as run:
+            try:
+                wait_for("the first write", lambda: granted() or None)
+                cluster.kill(leader)
+                more = min(granted() + 3, len(wanted))
+                wait_for("a write to the next leader", lambda: granted() >= more or run.poll())
+            finally:
+                run.kill()
+
+        cli(asked, f"apply {file}")
+
+        assert json.loads(cli(asked, "export -format=json"))["service"] == wanted
+
+
+def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_release(tmp_path, tmp_path_factory):
+    former = installed(FORMER, tmp_path_factory.mktemp("former"))
+    file = tmp_path / "mesh.json"
+
+    def apply(asked, number):
+        config = {"jwks_url": "http://127.0.0.1:1", "bound_issuer": "https://a.example", "bound_audiences": ["a"]}
+        content = {
+            "ca": {"leaf_cert_ttl": f"{number}h"},
+            "service": {"db": {"dns_names": [f"db{number}.org"]}, f"s{number}": {"ttl": "1h"}},
+            "jwt_issuer": {"ttl": f"{number}m"},
+            "auth_method": {
+                "m": {"description": str(number), "config": config, "binding_rule": {"bind_name": str(number)}}
+            },
+            "policy": {"p": {"rules": f"# {number}"}, f"p{number}": {"rules": ""}},
+        }
+        file.write_text(json.dumps(content))
+        assert "Applied: " in cli(asked, f"apply -prune {file}")
+        assert [grant["Service"] for grant in read(asked, SERVICES)["Services"]] == ["db", f"s{number}"]
+        file.write_text(cli(asked, "export -format=json"))
+        assert "No changes" in cli(asked, f"apply -prune -dry-run {file}")
+
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(former)
+        cluster.start_ready()
+        apply(n1, 1)
+
+        assert cluster.stop(n1) == 0
+        start(cluster, n1, CURRENT)
+        for number, asked, leader in ((2, n1, n2), (3, n2, n1)):
+            lead(cluster, leader)
+            apply(asked, number)
+
+        for node in (n2, n3):
+            assert cluster.stop(node) == 0
+            start(cluster, node, CURRENT)
+        cli(n3, "upgrade finish")
+        apply(n3, 4)
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
