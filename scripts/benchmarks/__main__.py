@@ -11,6 +11,7 @@ from pathlib import Path
 from types import ModuleType
 
 from scripts.benchmarks import (
+    apply,
     commands,
     commit,
     compare,
@@ -65,6 +66,7 @@ def parse() -> argparse.Namespace:
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")
     add("hosts", hosts).add_argument("--hosts", type=int, action="append", help="repeatable; default 1000 to 100000")
     add("grants", grants)
+    add("apply", apply)
     growth_options = add("growth", growth)
     growth_options.add_argument("--most", type=int, default=1_000_000, help="skip larger sizes (default 1000000)")
     growth_options.add_argument("--json", type=Path, metavar="FILE", help="write the figures to FILE")
