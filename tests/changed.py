@@ -55,6 +55,7 @@ TESTS = {
     "caserver/health/* caserver/server/api/checks/*": "features/health",
     "caserver/server/authority/rotation/* caserver/cli/ca/*": "features/rotation features/machines",
     "caserver/server/authority/grants/*": "features/grants",
+    "caserver/cli/apply/* caserver/*/cas.py caserver/*/versions.py caserver/common/settings/*": "features/apply cluster/apply*",
     "caserver/server/keys/* caserver/server/internode/* caserver/*/secret_change.py caserver/*/key_change.py": f"{_SECRET} {_RELEASES}",
     "caserver/*seal* caserver/cli/*secret* caserver/cli/*/folder_* caserver/common/programs.py": "features/sealed_secret e2e/sealed_*",
     "caserver/server/providers/vault/* deploy/vault/*": _VAULT,

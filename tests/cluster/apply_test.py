@@ -1,12 +1,11 @@
 """``apply`` with real servers: its guide, a leader that is killed during a run, and a cluster that is being upgraded."""
 
 import json
-import re
 import subprocess
 import sys
 
-from tests.testkit.manual import all_compared, compare, page, steps
-from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
+from tests.testkit.manual import all_compared, compare, steps
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, wait_for
 from tests.testkit.processes.mixed_cluster import CURRENT, cli, lead, read, start
 from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.region import Region
@@ -28,14 +27,6 @@ def test_the_guide(tmp_path):
         refusal = region.type("caserver config set LeafCertTTL=1h -token-file=prometheus.token", fails=True)
         assert "operator:write" in refusal
     all_compared("guides/apply.md")
-
-
-def test_the_example_of_the_reference_has_no_fault_and_no_warning(tmp_path):
-    (tmp_path / "mesh.hcl").write_text(re.search(r"(?s)```hcl\n(.+?)```", page("reference/mesh-file.md"))[1])
-
-    ended = run_cli("validate", str(tmp_path / "mesh.hcl"))
-
-    assert (ended.returncode, ended.stderr) == (0, "")
 
 
 def test_a_run_that_loses_its_leader_and_its_terminal_is_completed_by_the_next(tmp_path):

@@ -59,7 +59,7 @@ cert db -cert-out=db.crt -key-out=db.key; cert db -cert-out=db.crt -key-out=db.k
 login -method=ci -bearer-token-file=jwt -token-sink-file=login
 tokens create -policy-name=global-management -out=token; tokens replace -token-file=token
 roots -client-cert=web.crt -client-key=web.key; roots -client-cert=web.crt -client-key=db.key ! match
-roots -http-addr=unix:///nonexistent/socket ! socket
+roots -http-addr=unix:///nonexistent/socket ! socket; apply mesh.hcl; export
 """
 LAST = "auth-methods delete ci"
 RUN_ALL = """
@@ -126,6 +126,7 @@ def site(tmp_path_factory):
     with command_site(tmp_path_factory.mktemp("site")) as site:
         (site.directory / "ca.json").write_text('{"Provider": "consul", "Config": {"LeafCertTTL": "72h"}}')
         (site.directory / "method.json").write_text(json.dumps(jwts.config()))
+        (site.directory / "mesh.hcl").write_text('policy "declared" { rules = "" }')
         yield site
 
 

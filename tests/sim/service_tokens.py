@@ -1,7 +1,7 @@
 """Clients that create, use and delete tokens while the cluster fails.
 
 Once a client was told that a token is deleted, no server may accept it for a leaf. No token may get leaves of another
-service.
+service. Of the conditional writes that have read the same policy, at most one may succeed.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from caserver.server.operations.acl import (
     RemovePolicy,
     RemoveToken,
     TokenFields,
+    UpdatePolicy,
     UpdateToken,
 )
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
 from caserver.server.operations.request import Request
-from caserver.server.state.stored.acl import ServiceIdentity, new_id
+from caserver.server.state.stored.acl import Policy, ServiceIdentity, new_id
+from caserver.server.state.stored.level_numbers import CAS_LEVEL
 
 if TYPE_CHECKING:
     from tests.sim.node import Life
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
 
 NEWEST = 0.5  # share of deletions that delete the newest token
 DELETED = 0.3  # share of requests with a deleted token
+REREAD = 0.5  # share of conditional writes that read their policy again
 OWN = 0.8  # share of requests for the service of the token
 
 
@@ -65,6 +68,8 @@ class TokenClients:
     clients: Clients
     made: list[ServiceToken] = field(default_factory=list)
     policies: list[Grant] = field(default_factory=list)
+    replaced: set[tuple[str, int, int]] = field(default_factory=set)  # policy, index, and number of restores
+    seen: Policy | None = None  # what several clients have read
 
     @property
     def kinds(self) -> tuple[tuple[Callable[[Life], Awaitable[None]], int], ...]:
@@ -74,6 +79,7 @@ class TokenClients:
             (self.make_policy, 3),
             (self.use_token, 20),
             (self.edit_token, 3),
+            (self.edit_policy, 3),
             (self.delete_token, 4),
             (self.delete_policy, 1),
         )
@@ -118,6 +124,22 @@ class TokenClients:
         else:
             fields = TokenFields(description=description, policies=((token.policy.id, ""),))
         await self.write(life, UpdateToken(token.grant.id, fields))
+
+    async def edit_policy(self, life: Life) -> None:
+        """Change the description of a policy, unless it has changed since a read. That read may be long ago."""
+        if self.policies and (self.seen is None or self.clients.chance.random() < REREAD):
+            self.seen = life.state.acl.policies.get(self.policies[-1].id)
+        if (policy := self.seen) is None or life.state.level < CAS_LEVEL:
+            return
+        restores = self.restores
+        fields = PolicyFields(name=policy.name, description=self.clients.request_id(), rules=policy.rules)
+        await self.write(life, UpdatePolicy(policy.id, fields, cas=policy.modify_index))
+        witness = self.clients.setting.witness
+        witness.count("conditional writes")
+        version = (policy.id, policy.modify_index, restores)
+        if restores == self.restores and version in self.replaced:
+            witness.fail(f"a conditional write at {life.name} overwrote a change of the policy {policy.id}")
+        self.replaced.add(version)
 
     async def delete_token(self, life: Life) -> None:
         if self.made:

@@ -47,7 +47,6 @@ COMMANDS = (
     Command(
         words="export",
         description="Print the file for `caserver apply` that describes this cluster. It has no secret, and is no backup.",
-        example="caserver export >mesh.hcl",
         flags=api_flags(format_flag("hcl", "json")),
         run=_export,
     ),

@@ -30,7 +30,7 @@ class Policies(Kind[Policy, Policy]):
     key = "policy"
 
     def read(self, name: str, block: Block) -> Policy:
-        """The indentation of the rules and their line ends do not count."""
+        """The indentation of the rules and the spaces at the ends of their lines do not count."""
         with block.checking():
             check_policy_name(name)
         description = block.text("description", check_description)
@@ -89,7 +89,7 @@ def _edit(difference: _Difference) -> dict[str, Policy | None]:
 
 
 def _plain(rules: str) -> str:
-    text = textwrap.dedent(rules.replace("\r\n", "\n")).strip()
+    text = textwrap.dedent("\n".join(line.rstrip(" \t\r") for line in rules.split("\n"))).strip()
     return text and f"{text}\n"
 
 

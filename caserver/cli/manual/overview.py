@@ -37,8 +37,7 @@ Act
     backup      Save the whole CA to a file
     restore     Bring the CA back from such a file
 
-`caserver COMMAND -h` explains a command, and `caserver help commands` lists all.
-`caserver help` shows the manual."""
+`caserver help commands` lists all, -h explains one, and `caserver help` is the manual."""
 
 # Words that are no command by themselves -> summary and example.
 GROUPS: Mapping[str, tuple[str, str]] = {

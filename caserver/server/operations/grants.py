@@ -41,12 +41,13 @@ class GrantRequest(Request[GrantChanged], frozen=True):
     names: Names
     ttl: int | None  # seconds; 0: LeafCertTTL; None: it stays
     dry_run: bool = False  # only plan
-    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)
 class ChangeGrant(GrantRequest, frozen=True):
     """Change the names or the lifetime of the leaves of a service."""
+
+    cas: int | UnsetType = UNSET  # level 5
 
 
 @operation(OPERATOR_WRITE, CHANGE_TIMEOUT, writes=Writes.ONCE, level=4)
@@ -55,6 +56,10 @@ class ChangeKeyGrant(GrantRequest, frozen=True, kw_only=True):
 
     key_type: str  # as LeafKeyType; empty: that of all services
     consent: Consent
+    cas: int | UnsetType = UNSET  # level 5
+
+
+AnyGrantChange = ChangeGrant | ChangeKeyGrant
 
 
 @operation(OPERATOR_WRITE, ACL_TIMEOUT, writes=Writes.ONCE, level=3)

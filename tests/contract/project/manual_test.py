@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli import main
+from caserver.cli.apply.mesh import read_mesh
 from caserver.cli.manual.help import FORMER
 from caserver.client import ClientSettings
 from caserver.commands import with_short_names
@@ -220,6 +221,9 @@ def test_every_example_loads(block: str, tmp_path: Path) -> None:
         assert parse_rules(block)
         return
     (tmp_path / "2.hcl").write_text(block)
+    if block.startswith("ca {"):
+        assert read_mesh([str(tmp_path)]).warnings_alone() == []
+        return
     if "workload " in block:
         assert read_settings([str(tmp_path)], client=ClientSettings()).workloads
         return

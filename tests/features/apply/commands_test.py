@@ -86,6 +86,13 @@ async def test_json_says_what_has_changed(site):
     assert "mesh.hcl:1" in failed["Error"]
 
 
+async def test_an_editor_that_changes_only_spaces_causes_no_difference(site):
+    text = 'policy "p" {\nrules = <<EOF\nacl = "read"\noperator = "read"\nEOF\n}\n'
+    await site.apply(text)
+
+    await site.apply(text.replace("\n", " \r\n\t"), "-dry-run")
+
+
 async def test_omitted_settings_stay_but_a_named_block_is_whole(site):
     await site.apply(MESH)
 

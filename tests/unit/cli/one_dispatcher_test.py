@@ -31,6 +31,7 @@ SPELLED_BY_HAND = {
 # Templates that all spellings print alike. Any other one needs its row in PHRASES.
 ONE_WORDING = {
     "Cannot find the leader",
+    "Cannot read the cluster",
     "Cannot put the revocation on hold",
     'Cannot write -out="{out}"',
     "Error after deleting {done} of these hosts; repeat the command",

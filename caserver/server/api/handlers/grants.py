@@ -26,7 +26,7 @@ from caserver.server.api.documents.grants import (
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.grants.claims import omitted_names
-from caserver.server.operations.grants import ChangeGrant, ChangeKeyGrant, GrantRequest, Names, RenewLeaves
+from caserver.server.operations.grants import AnyGrantChange, ChangeGrant, ChangeKeyGrant, Names, RenewLeaves
 from caserver.server.operations.post_quantum import Consent
 from caserver.server.replication.levels import require_level
 from caserver.server.state.machine.claims import granted_services
@@ -53,7 +53,7 @@ async def put_service(node: NodeView, call: Call) -> Reply:
     call.options.only("plan", "cas", *consent.PARAMETERS)
     given = decode(call.text, GrantChange, UNMARSHAL)
     ttl = None if given.ttl is None else read_ttl(given.ttl)
-    request: GrantRequest = ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan"), _cas(node, call))
+    request: AnyGrantChange = ChangeGrant(call.tail, given.names, ttl, call.options.flag("plan"), _cas(node, call))
     if given.key_type is not None:
         require_level(node.log.state, node.log.leadership, MLDSA_LEVEL, "KeyType")
         request = _with_key_type(node, call, request, given.key_type)
@@ -63,7 +63,7 @@ async def put_service(node: NodeView, call: Call) -> Reply:
 async def delete_service(node: NodeView, call: Call) -> Reply:
     """Remove the DNS names, IP addresses, lifetime and key type that a service was given. It still gets leaves."""
     call.options.only("plan", "cas", *consent.PARAMETERS)
-    request: GrantRequest = ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan"), _cas(node, call))
+    request: AnyGrantChange = ChangeGrant(call.tail, Names((), ()), 0, call.options.flag("plan"), _cas(node, call))
     if node.log.state.level >= MLDSA_LEVEL:
         request = _with_key_type(node, call, request, "")
     return await _changed(node, call, request)
@@ -73,7 +73,7 @@ def _cas(node: NodeView, call: Call) -> int | UnsetType:
     return cas_of(node, call, "Checksum")
 
 
-def _with_key_type(node: NodeView, call: Call, request: GrantRequest, key_type: str) -> ChangeKeyGrant:
+def _with_key_type(node: NodeView, call: Call, request: AnyGrantChange, key_type: str) -> ChangeKeyGrant:
     return ChangeKeyGrant(**asdict(request), key_type=key_type, consent=consent.consent_of(node, call) or Consent())
 
 
@@ -83,7 +83,7 @@ async def renew(node: NodeView, call: Call) -> Reply:
     return await _changed(node, call, RenewLeaves(call.options.flags.get("service", ""), call.options.flag("plan")))
 
 
-async def _changed(node: NodeView, call: Call, request: GrantRequest | RenewLeaves) -> Reply:
+async def _changed(node: NodeView, call: Call, request: AnyGrantChange | RenewLeaves) -> Reply:
     check_ca(node, call)
     if not request.service:
         raise InvalidRequest("Must specify the service")

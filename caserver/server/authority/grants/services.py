@@ -24,7 +24,7 @@ from caserver.server.authority.post_quantum.trials import Trials, Tried
 from caserver.server.authority.writes import Attempt, DecideAgain, Write
 from caserver.server.holders.pods import PodLeaves, PodWait
 from caserver.server.holders.reissue import renew_window
-from caserver.server.operations.grants import ChangeKeyGrant, GrantChanged, GrantRequest, RenewLeaves
+from caserver.server.operations.grants import AnyGrantChange, ChangeKeyGrant, GrantChanged, RenewLeaves
 from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_of
 from caserver.server.state.stored.commands import RenewService, SetKeyGrant, SetServiceGrant
 from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
@@ -39,7 +39,7 @@ _NOTICE = 25  # seconds until an agent reads the roots again, which announce the
 _RECOUNT = 50  # the leaves are counted again when their number has changed by this part
 _LEFT_FOR_AGENTS, _LEFT_FOR_OTHERS = 45, 10  # percent of its life that a leaf has left at its renewal, at least
 
-_Request = GrantRequest | RenewLeaves
+_Request = AnyGrantChange | RenewLeaves
 
 
 class ServiceGrants:
@@ -79,7 +79,7 @@ class ServiceGrants:
         if ends is None:
             _refuse_pattern(state, request.service)
         command: RenewService | SetServiceGrant = RenewService(request_id, now, request.service)
-        if isinstance(request, GrantRequest):
+        if isinstance(request, AnyGrantChange):
             require_version(request.cas, grant_checksum(former, former_type), "the grant of the service")
             if request.names.is_given:
                 self._guard.require()  # the clock decides whether a former owner still has a name
@@ -154,7 +154,7 @@ def _refuse_pattern(state: CAState, service: str) -> None:
         )
 
 
-def _wanted(state: CAState, request: GrantRequest, former: ServiceGrant, now: int) -> ServiceGrant:
+def _wanted(state: CAState, request: AnyGrantChange, former: ServiceGrant, now: int) -> ServiceGrant:
     check_ttl(request.ttl or 0)
     if request.ttl and request.ttl > (longest := settings_of(state).leaf_ttl):
         raise InvalidRequest(
