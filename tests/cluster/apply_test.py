@@ -29,6 +29,19 @@ def test_the_guide(tmp_path):
     all_compared("guides/apply.md")
 
 
+def test_a_pipeline_with_an_ascii_locale_loses_no_character(tmp_path):
+    file = tmp_path / "mesh.hcl"
+    file.write_text('policy "p" { rules = "# Größe 🔑" }', encoding="utf-8")
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        (node,) = cluster.start_ready()
+        ascii_locale = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+
+        applied = json.loads(cli(node, f"apply -format=json {file}", program=ascii_locale))
+
+        assert applied["Changes"][0]["After"] == {"rules": "# Größe 🔑\n"}
+        assert "# Größe 🔑" in cli(node, "export", program=ascii_locale)
+
+
 def test_a_run_that_loses_its_leader_and_its_terminal_is_completed_by_the_next(tmp_path):
     wanted = {f"s{number}": {"dns_names": [f"s{number}.org"]} for number in range(150)}
     file = tmp_path / "mesh.json"

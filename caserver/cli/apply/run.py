@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import sys
 from collections.abc import Mapping
 
@@ -24,6 +25,8 @@ _AGAIN = "Run the command again. It makes a new plan, and completes the work."
 def export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """Print all or nothing, because a part would let -prune delete the rest."""
     content = exported(Cluster(parsed, environ))
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(encoding="utf-8")  # files are read like this, whatever the locale is
     say(as_json(content) if parsed.text("format") == "json" else as_hcl(content))
 
 

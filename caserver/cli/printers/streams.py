@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -30,7 +32,10 @@ def writing_output() -> Iterator[None]:
 def write(text: str, stream: TextIO, *, at_once: bool = False) -> None:
     """Write finished text; OutputFailed or BrokenPipeError if standard output fails."""
     with writing_output() if stream is sys.stdout else nullcontext():
-        stream.write(text)
+        try:
+            stream.write(text)
+        except UnicodeEncodeError:  # as in an ASCII locale; with these escapes, JSON keeps its meaning
+            stream.write(re.sub(r"[^\0-\x7f]+", lambda found: json.dumps(found[0])[1:-1], text))
         if at_once:
             stream.flush()
 
