@@ -25,7 +25,7 @@ from caserver.server.operations.acl import (
 )
 from caserver.server.operations.ca import IssuedLeaf, LeavesSigned, SignLeaves
 from caserver.server.operations.request import Request
-from caserver.server.state.stored.acl import Policy, ServiceIdentity, new_id
+from caserver.server.state.stored.acl import ServiceIdentity, new_id
 from caserver.server.state.stored.level_numbers import CAS_LEVEL
 
 if TYPE_CHECKING:
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
 NEWEST = 0.5  # share of deletions that delete the newest token
 DELETED = 0.3  # share of requests with a deleted token
-REREAD = 0.5  # share of conditional writes that read their policy again
 OWN = 0.8  # share of requests for the service of the token
 
 
@@ -68,8 +67,6 @@ class TokenClients:
     clients: Clients
     made: list[ServiceToken] = field(default_factory=list)
     policies: list[Grant] = field(default_factory=list)
-    replaced: set[tuple[str, int, int]] = field(default_factory=set)  # policy, index, and number of restores
-    seen: Policy | None = None  # what several clients have read
 
     @property
     def kinds(self) -> tuple[tuple[Callable[[Life], Awaitable[None]], int], ...]:
@@ -126,20 +123,19 @@ class TokenClients:
         await self.write(life, UpdateToken(token.grant.id, fields))
 
     async def edit_policy(self, life: Life) -> None:
-        """Change the description of a policy, unless it has changed since a read. That read may be long ago."""
-        if self.policies and (self.seen is None or self.clients.chance.random() < REREAD):
-            self.seen = life.state.acl.policies.get(self.policies[-1].id)
-        if (policy := self.seen) is None or life.state.level < CAS_LEVEL:
+        """Send two conditional writes after one read of a policy."""
+        stored = [found for policy in self.policies if (found := life.state.acl.policies.get(policy.id))]
+        if not stored or life.state.level < CAS_LEVEL:
             return
+        policy = self.clients.chance.choice(stored)
         restores = self.restores
-        fields = PolicyFields(name=policy.name, description=self.clients.request_id(), rules=policy.rules)
-        await self.write(life, UpdatePolicy(policy.id, fields, cas=policy.modify_index))
         witness = self.clients.setting.witness
-        witness.count("conditional writes")
-        version = (policy.id, policy.modify_index, restores)
-        if restores == self.restores and version in self.replaced:
+        for description in ("first", "second"):  # a refusal ends the operation
+            fields = PolicyFields(name=policy.name, description=description, rules=policy.rules)
+            await self.write(life, UpdatePolicy(policy.id, fields, cas=policy.modify_index))
+            witness.count("conditional writes")
+        if restores == self.restores:
             witness.fail(f"a conditional write at {life.name} overwrote a change of the policy {policy.id}")
-        self.replaced.add(version)
 
     async def delete_token(self, life: Life) -> None:
         if self.made:
