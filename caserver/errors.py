@@ -50,6 +50,7 @@ class ErrorCode(StrEnum):
     CONNECT_DISABLED = "ConnectDisabled", "This cluster has no CA."
     RATE_LIMITED = "RateLimited", "There are too many requests."
     CONFLICT = "Conflict", "The present state does not allow the change."
+    NAME_BARRED = "NameBarred", "The host with this name was revoked, deleted or renamed, and not readmitted.", "name"
     NO_LEADER = "NoLeader", "No leader was found in time."
     NOT_INITIALIZED = "NotInitialized", "The CA has no active root yet."
     NOT_COMMITTED = "NotCommitted", "The change was not made, and never will be."

@@ -1,6 +1,7 @@
 """Clients that log in with JWTs, and hosts that join, while the cluster fails.
 
 A join token admits only its number of keys. Tokens of a deleted auth method or host get no leaf, which ``service_tokens`` checks.
+A playbook gets no join token for the name of a deleted host, also after a restore, until an operator readmits the name.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from caserver.server.operations.grants import ChangeGrant, Names, RenewLeaves
 from caserver.server.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
+    EndBar,
+    EnsureInvited,
     Join,
     LogIn,
     PutAuthMethod,
@@ -24,8 +27,9 @@ from caserver.server.operations.login import (
     RemoveHost,
     UpdateHost,
 )
+from caserver.server.state.machine.name_bars import bar_on_name, name_principal
 from caserver.server.state.stored.acl import new_id
-from caserver.server.state.stored.level_numbers import NAMES_LEVEL
+from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit.builders import jwts
@@ -53,6 +57,15 @@ class JoinToken:
 
 
 @dataclass
+class Listed:
+    """A host in the inventory of a playbook."""
+
+    name: str
+    is_barred: bool = False  # a server has applied the bar
+    is_readmitted: bool = False  # a client has sent that request
+
+
+@dataclass
 class LoginClients:
     """Logins of all clients."""
 
@@ -60,6 +73,7 @@ class LoginClients:
     methods: list[Grant] = field(default_factory=list)
     join_tokens: list[JoinToken] = field(default_factory=list)
     groups: dict[str, set[str]] = field(default_factory=dict)  # secret of a join token for several -> its hosts
+    inventory: list[Listed] = field(default_factory=list)
 
     @property
     def kinds(self) -> tuple[tuple[Callable[[Life], Awaitable[None]], int], ...]:
@@ -74,6 +88,7 @@ class LoginClients:
             (self.grant, 2),
             (self.delete_host, 1),
             (self.join_group, 3),
+            (self.run_playbook, 5),
         )
 
     def _id(self) -> str:
@@ -145,6 +160,36 @@ class LoginClients:
         self.groups[secret].add(answer.token.subject)
         if len(self.groups[secret]) > USES:
             self.tokens.clients.setting.witness.fail(f"a join token for {USES} hosts has admitted more")
+
+    async def run_playbook(self, life: Life) -> None:
+        """Invite a listed host unless it has joined, and let it join. Sometimes an operator deletes or readmits it."""
+        if life.state.level < NAME_BARS_LEVEL:
+            return
+        chance = self.tokens.clients.chance
+        witness = self.tokens.clients.setting.witness
+        if not self.inventory or chance.random() < 0.15:
+            self.inventory.append(Listed(f"listed-{len(self.inventory)}"))
+        listed = chance.choice(self.inventory[-2:])
+        if listed.is_barred and chance.random() < 0.2:
+            listed.is_readmitted = True
+            await self.tokens.write(life, EndBar(name_principal(listed.name).id))
+        must_refuse = listed.is_barred
+        secret = Secret(self._id())
+        request = EnsureInvited(listed.name, ("listed",), "", Names(), self._id(), secret, 86400)
+        host = (await self.tokens.write(life, request)).host
+        if must_refuse and not listed.is_readmitted:
+            witness.fail(f"a playbook has got the barred name {listed.name}")
+        if len(life.state.acl.hosts_named(listed.name)) > 1:
+            witness.fail(f"several hosts have the name {listed.name}")
+        if host.expires_at is not None:
+            key = ec.derive_private_key(chance.randrange(2, 2**64), ec.SECP256R1())
+            proof = Secret(make_proof(key, int(life.node.clock.now().timestamp())))
+            await self.tokens.write(life, Join(proof, secret, self._id(), Secret(self._id())))
+        if chance.random() < 0.5:
+            await self.tokens.write(life, RemoveHost(host.id))
+        if bar_on_name(life.state, listed.name):
+            listed.is_barred = True
+            witness.count("barred names seen")
 
     async def update_host(self, life: Life) -> None:
         """Rename a host, and give it a second service or take that away."""

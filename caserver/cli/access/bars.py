@@ -1,4 +1,4 @@
-"""``caserver barred`` and ``caserver readmit``: machines and subjects whose JWTs are refused."""
+"""``caserver barred`` and ``caserver readmit``: the machines, subjects and names of hosts that are refused."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def _bars(acl: ACL) -> list[BarAnswer]:
-    return acl.ask(Action("read the barred machines and subjects"), routes.GET_ACL_BARS)
+    return acl.ask(Action("read the barred machines and subjects"), routes.GET_ACL_BARS, query={"names": "true"})
 
 
 def _title(bar: BarAnswer) -> str:
@@ -81,12 +81,15 @@ def _readmit(acl: ACL) -> None:
         raise UsageError("give the name of the machine or subject, as `caserver barred` shows it")
     bar = _named(_bars(acl), name)
     acl.ask(Phrase('Error readmitting "{name}"', name=name), routes.DELETE_ACL_BAR_BY_ID.of(bar["ID"]))
+    effect = (
+        "`caserver invite -ensure` accepts this name again."
+        if "HostID" in bar
+        else "New JWTs are accepted; those with an earlier time of issue stay refused."
+    )
     show_data(
         acl.parsed,
         {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},
-        lambda found: (
-            f"Readmitted {found['Name']}. New JWTs are accepted; those with an earlier time of issue stay refused."
-        ),
+        lambda found: f"Readmitted {found['Name']}. {effect}",
     )
 
 
@@ -94,7 +97,8 @@ COMMANDS = (
     acl_command(
         "barred",
         "List the machines and subjects whose JWTs are refused. `revoke` and `hosts delete` bar the machine of a host that "
-        "has joined with a JWT, and `revoke -bar` bars the subject of a login.",
+        "has joined with a JWT, and `revoke -bar` bars the subject of a login. The list also has the names of "
+        "revoked, deleted and renamed hosts, which `invite -ensure` refuses.",
         "barred",
         _list_bars,
         DETAILED,
@@ -118,13 +122,14 @@ COMMANDS = (
     acl_command(
         "readmit",
         "Let a barred machine or subject join and log in again. First make sure that the thief can get no new JWT. A "
-        "running workload agent joins again by itself.",
+        "running workload agent joins again by itself. For the name of a host, first make sure that no thief has "
+        "the machine, because the next `invite -ensure` prints a join string for it.",
         "readmit aws-i-0a1b2c3d4e5f60718",
         _readmit,
         Flag("name", "Name or ID of the machine or subject.", kind=Kind.WORD),
         FORMAT[0],
         subject=Subject(
-            "NAME", "the name or the ID of the machine or subject, as `caserver barred` shows them", ("name",)
+            "NAME", "the name or the ID of the machine, subject or host, as `caserver barred` shows them", ("name",)
         ),
     ),
 )

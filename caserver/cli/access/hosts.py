@@ -234,13 +234,15 @@ COMMANDS = (
     acl_command(
         "hosts delete",
         "Delete a host with its tokens, or end an unused join string. The certificates of the host stay valid until they expire. "
-        "If the host has joined with a JWT, its machine is barred until you run `caserver readmit`.",
+        "If the host has joined with a JWT, its machine is barred until you run `caserver readmit`. Until then, `invite -ensure` "
+        "also refuses the name of any host that had joined.",
         "hosts delete web-1",
         lambda acl: delete_host(acl, selected_id(acl), _PLAIN),
         *_SELECT,
         Flag(
             "rejoin",
-            "Do not bar the machine, so that it joins again by itself, as after it has lost its key.",
+            "Bar neither the machine nor the name, as after the machine has lost its key. It then joins again with its JWT, or "
+            "after `invite -ensure`.",
             Takes.NOTHING,
         ),
         FORMAT[0],

@@ -10,23 +10,37 @@ from collections.abc import Iterable
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypedDict, cast
 
 from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, acl_command
 from caserver.cli.access.hosts import NAME_FLAGS
 from caserver.cli.access.new_secrets import OUT, NewSecret, deliver, undelivered
 from caserver.cli.calls import routes
+from caserver.cli.calls.api import CallFailed
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
 from caserver.cli.frame.names import given_names
 from caserver.cli.printers.lists import SHORT_ID, seconds_since, span
 from caserver.cli.printers.output import complain, escaped, warn
+from caserver.cli.printers.results import conclude
 from caserver.cli.wording.references import command_name
+from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
-    from caserver.common.answers.hosts import HostAnswer, JoinTokenRequest
+    from caserver.common.answers.hosts import HostAnswer, InvitationAnswer, InvitationRequest, JoinTokenRequest
 
-_ONLY_JOIN_STRING = {"service", "host-name", "dns", "ip", "shared", "description", "uses", "ttl", "out"}  # flags
+_ONLY_JOIN_STRING = {
+    "service",
+    "host-name",
+    "dns",
+    "ip",
+    "shared",
+    "description",
+    "uses",
+    "ttl",
+    "out",
+    "ensure",
+}  # flags
 
 
 class InvitePrinter:
@@ -44,15 +58,28 @@ class InvitePrinter:
         complain(_next_steps(host, out))
 
 
-def _join_token_request(acl: ACL) -> JoinTokenRequest:
+class _Ensured(TypedDict):
+    """The JSON of -ensure."""
+
+    Changed: bool
+    Barred: bool
+    Host: HostAnswer
+
+
+def _settings(acl: ACL) -> InvitationRequest:
     if not (services := acl.parsed.texts("service")):
         raise CommandFailed(Phrase("The flag -{flag} is missing", flag="service"))
-    document: JoinTokenRequest = {"Services": services, "Description": acl.parsed.text("description")}
-    if "host-name" in acl.parsed.given:  # even if empty: the server judges it
-        document["HostName"] = acl.parsed.text("host-name")
+    document: InvitationRequest = {"Services": services, "Description": acl.parsed.text("description")}
     document = {**document, **given_names(acl.parsed)}
     if lifetime := acl.parsed.text("ttl"):
         document["TTL"] = lifetime
+    return document
+
+
+def _join_token_request(acl: ACL) -> JoinTokenRequest:
+    document = cast("JoinTokenRequest", _settings(acl))  # it has two further members
+    if "host-name" in acl.parsed.given:  # even if empty: the server judges it
+        document["HostName"] = acl.parsed.text("host-name")
     if "uses" in acl.parsed.given:
         try:
             document["Uses"] = int(acl.parsed.text("uses"))
@@ -65,6 +92,8 @@ def invite(acl: ACL, printer: InvitePrinter) -> None:
     """Create a join string, or show a machine string."""
     if "method" in acl.parsed.given:
         _show_machine_string(acl)
+    elif acl.parsed.switch("ensure"):
+        _ensure(acl, printer)
     else:
         _create_join_token(acl, printer)
 
@@ -96,21 +125,88 @@ def _create_join_token(acl: ACL, printer: InvitePrinter) -> None:
 
     def request() -> NewSecret[HostAnswer]:
         host = acl.ask(Action("create the join token"), routes.PUT_ACL_JOIN_TOKEN, body=document)
-        if "Join" not in host and (servers or "out" in acl.parsed.given):
-            acl.ask(Action("delete the join token"), routes.DELETE_ACL_HOST_BY_ID.of(host["ID"]))
-            raise CommandFailed(
-                "This server makes no join strings: it has no HTTPS, or an older release\n"
-                "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
-            )
-        if servers:
-            host["Join"] = _with_servers(host["Join"], servers)
-            _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
-        warn(host.get("Warnings", []))
-        return _new_invitation(host)
+        return _completed(acl, host, servers)
 
     created = deliver(acl, request, lambda host, _: printer.invitation(host))
     if acl.parsed.text("format") != "json":
         printer.advise(created, acl.parsed.text("out"))
+
+
+class _HasJoined(Exception):
+    """Ends the delivery of a join string that is not needed, so that the file of -out stays as it is."""
+
+    def __init__(self, answer: InvitationAnswer) -> None:
+        self.answer = answer
+
+
+def _ensure(acl: ACL, printer: InvitePrinter) -> None:
+    name = acl.parsed.text("host-name")
+    if not name:
+        raise UsageError("-ensure needs the name of the host, as in: caserver invite web-1 -ensure -service=web")
+    if "uses" in acl.parsed.given:
+        raise UsageError("-ensure is for one host; leave out -uses")
+    document = _settings(acl)
+    servers = tuple(map(_checked_server, acl.parsed.texts("server")))
+
+    def request() -> NewSecret[_Ensured]:
+        answer = _ask_for_invitation(acl, name, document)
+        if answer["Host"]["Joined"]:
+            raise _HasJoined(answer)
+        new = _completed(acl, answer["Host"], servers)
+        whole = _ensured(new.document, is_changed=True)
+        return NewSecret(whole, _ensured(new.public, is_changed=True), new.secret, new.undelivered, new.may_replace)
+
+    try:
+        created = deliver(acl, request, lambda result, _: printer.invitation(result["Host"]))
+    except _HasJoined as joined:
+        _show_joined(acl, joined.answer)
+        return
+    if acl.parsed.text("format") != "json":
+        printer.advise(created["Host"], acl.parsed.text("out"))
+
+
+def _ask_for_invitation(acl: ACL, name: str, document: InvitationRequest) -> InvitationAnswer:
+    """If the name is barred, print that as JSON, too: a playbook must tell it from other failures."""
+    try:
+        return acl.ask(Action("invite the host"), routes.PUT_ACL_INVITATION_BY_NAME.of(name), body=document)
+    except CallFailed as exc:
+        if exc.cause.code is ErrorCode.NAME_BARRED:
+            conclude(acl.parsed, {"Changed": False, "Barred": True})
+        raise
+
+
+def _ensured(host: HostAnswer, *, is_changed: bool) -> _Ensured:
+    return {"Changed": is_changed, "Barred": False, "Host": host}
+
+
+def _show_joined(acl: ACL, answer: InvitationAnswer) -> None:
+    """Use standard error for the text, because a script takes standard output for a join string."""
+    host = answer["Host"]
+    warn(host.get("Warnings", []))
+    conclude(acl.parsed, _ensured(host, is_changed=answer["Changed"]))
+    if acl.parsed.text("format") != "json":
+        name = host["Name"]
+        granted = ", ".join((*host["Services"], *host.get("DNSNames", ()), *host.get("IPAddresses", ())))
+        outcome = f"It now has: {granted}." if answer["Changed"] else "Nothing has changed."
+        complain(
+            f"{name} has joined, so it needs no join string. {outcome}\n"
+            f"If its machine has lost its key, first run: {command_name('hosts delete')} -name={name} -rejoin"
+        )
+
+
+def _completed(acl: ACL, host: HostAnswer, servers: tuple[str, ...]) -> NewSecret[HostAnswer]:
+    """Return a new invitation with the servers of -server. If it lacks a join string that the flags need, delete it."""
+    if "Join" not in host and (servers or "out" in acl.parsed.given):
+        acl.ask(Action("delete the join token"), routes.DELETE_ACL_HOST_BY_ID.of(host["ID"]))
+        raise CommandFailed(
+            "This server makes no join strings: it has no HTTPS, or an older release\n"
+            "Set tls { auto = true } there, or use the JoinToken that this command prints without -out and -server"
+        )
+    if servers:
+        host["Join"] = _with_servers(host["Join"], servers)
+        _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
+    warn(host.get("Warnings", []))
+    return _new_invitation(host)
 
 
 def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:
@@ -224,6 +320,13 @@ COMMANDS = (
             Takes.VALUES,
             "host:port",
             kind=Kind.ADDRESS,
+        ),
+        Flag(
+            "ensure",
+            "Make the command safe to repeat, as in a playbook. A host that has joined gets no join string, but exactly "
+            "these services, names and description. An unused join string is replaced. The name of a revoked, deleted or "
+            "renamed host is refused until `caserver readmit`. The JSON has Changed, Barred and Host.",
+            Takes.NOTHING,
         ),
         Flag("method", "Auth method with a MachineClaim, for a machine string.", placeholder="name", kind=Kind.WORD),
         OUT,

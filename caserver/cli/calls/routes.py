@@ -171,6 +171,9 @@ PUT_ACL_BINDING_RULE_BY_ID: Endpoint[login.BindingRuleAnswer, login.BindingRuleC
 DELETE_ACL_BINDING_RULE_BY_ID: Endpoint[bool, Never] = Endpoint("DELETE", "/v1/acl/binding-rule/")
 POST_ACL_JOIN: Endpoint[acl.TokenAnswer, login.JoinRequest] = Endpoint("POST", "/v1/acl/join")
 PUT_ACL_JOIN_TOKEN: Endpoint[hosts.HostAnswer, hosts.JoinTokenRequest] = Endpoint("PUT", "/v1/acl/join-token")
+PUT_ACL_INVITATION_BY_NAME: Endpoint[hosts.InvitationAnswer, hosts.InvitationRequest] = Endpoint(
+    "PUT", "/v1/acl/invitation/"
+)
 GET_ACL_HOSTS: Endpoint[list[hosts.HostAnswer], Never] = Endpoint("GET", "/v1/acl/hosts")
 GET_ACL_HOSTS_STATUS: Endpoint[hosts.HostsStatus, Never] = Endpoint("GET", "/v1/acl/hosts/status")
 PUT_ACL_HOST_BY_ID: Endpoint[hosts.HostAnswer, hosts.HostChange] = Endpoint("PUT", "/v1/acl/host/")

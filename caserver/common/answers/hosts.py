@@ -10,13 +10,14 @@ if TYPE_CHECKING:
 
 
 class BarAnswer(TypedDict):
-    """Machine or subject whose JWTs are refused."""
+    """Machine or subject whose JWTs are refused, or the barred name of a host."""
 
     ID: str
     Name: str
     Principal: PrincipalAnswer
     BarTime: str
     ReadmitTime: NotRequired[str]
+    HostID: NotRequired[str]
 
 
 class BarRequest(TypedDict):
@@ -90,6 +91,24 @@ class HostsStatus(TypedDict):
     Unknown: int
     Matched: int
     Hosts: list[HostAnswer]
+
+
+class InvitationAnswer(TypedDict):
+    """Host that has joined, or that has a new join token."""
+
+    Changed: bool
+    Host: HostAnswer
+
+
+class InvitationRequest(TypedDict):
+    """Declares a host. An absent member means none, also for a host that has joined."""
+
+    Services: NotRequired[Sequence[str] | None]
+    Description: NotRequired[str | None]
+    TTL: NotRequired[str | float | None]
+    DNSNames: NotRequired[Sequence[str] | None]
+    IPAddresses: NotRequired[Sequence[str] | None]
+    Shared: NotRequired[bool | None]
 
 
 class JoinTokenRequest(TypedDict):

@@ -26,6 +26,7 @@ from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.federation_apply import partner_named
 from caserver.server.state.machine.members import MEMBERS, Audit
+from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored.acl import Policy, Token
 from caserver.server.state.stored.commands import (
@@ -49,7 +50,9 @@ from caserver.server.state.stored.commands import (
     DropLinks,
     EndCleanup,
     EndRevocation,
+    EnsureHost,
     ExpireLeaves,
+    HostCommand,
     Initialize,
     InitializeWithDomain,
     IssueHeldLeaves,
@@ -150,7 +153,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((SetPolicy, DeletePolicy), _Topic.POLICY),
     **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
     **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
-    **dict.fromkeys((SetHost, DeleteHost, DismissHost, MarkDeparture), _Topic.HOST),
+    **dict.fromkeys((SetHost, EnsureHost, DeleteHost, DismissHost, MarkDeparture), _Topic.HOST),
     **dict.fromkeys((AddBar, Readmit), _Topic.BAR),
     **dict.fromkeys((SetDenied, SetServiceGrant, SetKeyGrant), _Topic.SERVICE),
     **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
@@ -179,6 +182,8 @@ def described(command: Command, before: CAState, after: CAState | None, comparer
         fields["request_id"] = request_id
     if after is None:
         return {**fields, "outcome": "unknown"}
+    if isinstance(command, HostCommand | BeginRevocation) and (names := _barred_names(before, after)):
+        fields["barred_names"] = names
     try:
         topic = _TOPICS[type(command)]
         changed = _changed(_settings(topic, subject, before), _settings(topic, subject, after), comparer)
@@ -186,6 +191,15 @@ def described(command: Command, before: CAState, after: CAState | None, comparer
         _log.exception("the audit trail lacks the values of a change", operation=fields["operation"])
         return fields
     return {**fields, "changed": changed} if changed else fields
+
+
+def _barred_names(before: CAState, after: CAState) -> list[str]:
+    """Return the names of hosts that a command has barred."""
+    if after.removals is before.removals:
+        return []
+    former = bars_of(before)
+    changed = (bar for principal, bar in bars_of(after).items() if bar is not former.get(principal))
+    return sorted(bar.name for bar in changed if bar.host_id and bar.readmitted_at is None)
 
 
 def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: SecretComparer) -> dict[str, list[object]]:

@@ -64,7 +64,7 @@ _WORDS: Mapping[type[c.Command], str] = {
     c.DeleteAuthMethod: "deleted auth method {it}",
     c.SetBindingRule: "{saved} a binding rule of auth method {it}",
     c.DeleteBindingRule: "deleted a binding rule of auth method {it}",
-    c.SetHost: "{saved} {it}",
+    **dict.fromkeys((c.SetHost, c.EnsureHost), "{saved} {it}"),
     c.DeleteHost: "deleted {it}",
     DismissHost: "deleted {it}, whose machine may join again",
     MarkDeparture: "shut down {it}",

@@ -10,7 +10,7 @@ from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
 from caserver.server.operations.request import ACL_TIMEOUT, Answer, Request, Writes, operation
-from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, NAME_BARS_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Host
 
 KEY_CHECK_LEVEL = 5  # the leader reports whether it can fetch the keys of a method that it has stored
@@ -42,6 +42,13 @@ class HostWritten(Answer, frozen=True):
     """The host as it is stored."""
 
     host: Host
+
+
+class HostEnsured(Answer, frozen=True):
+    """The host that has joined, or its new join token."""
+
+    host: Host
+    is_changed: bool = True
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
@@ -115,6 +122,19 @@ class CreateJoinToken(Request[HostWritten], frozen=True):
     names: Names | UnsetType = UNSET  # level 3
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=NAME_BARS_LEVEL)
+class EnsureInvited(Request[HostEnsured], frozen=True):
+    """Give the host with this name these settings. Unless it has joined, create or replace its join token."""
+
+    name: str
+    services: tuple[str, ...]
+    description: str
+    names: Names
+    host_id: str  # of a new join token, as are the next two
+    secret: Secret
+    lifetime: int  # seconds
+
+
 @operation(None, ACL_TIMEOUT, writes=Writes.LOGIN)  # the handler checks the proof of the host
 class Join(Request[TokenWritten], frozen=True):
     """Create a token for a host that proves that it has its key."""
@@ -140,7 +160,7 @@ class UpdateHost(Request[HostWritten], frozen=True):
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)
 class RemoveHost(Request[Removed], frozen=True):
-    """Delete a host, if it exists, with its tokens. If it has joined with a JWT, bar its machine."""
+    """Delete a host, if it exists, with its tokens. Bar its name, or its machine if it has joined with a JWT."""
 
     host_id: str
     may_rejoin: bool | UnsetType = UNSET  # without the bar; level 4
@@ -161,6 +181,6 @@ class BeginBar(Request[Removed], frozen=True):
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)
 class EndBar(Request[Removed], frozen=True):
-    """Readmit a barred machine or subject."""
+    """Readmit a barred machine, subject or name."""
 
     bar_id: str

@@ -34,10 +34,11 @@ from caserver.server.state.machine import codec
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
+from caserver.server.state.machine.name_bars import name_principal
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
-from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
+from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, NAME_BARS_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
@@ -167,7 +168,32 @@ def _some_commands(data: st.DataObject, state: CAState, earlier: list[CAState]) 
         return _machine_commands(state, name, at, chance)
     if state.level >= PRESENCE_LEVEL and chance.randrange(10) == 0:
         return _holder_commands(state, name, at, chance)
+    if state.level >= NAME_BARS_LEVEL and chance.randrange(12) == 0:
+        return _name_commands(state, name, at, chance)
     return _ca_commands(data, state, earlier, name, at, chance)
+
+
+def _name_commands(state, name, at, chance):
+    """Return a repeated invitation. Often the host then joins, and loses its name."""
+    wanted = chance.choice(["web-1", "WEB-1", "web-2"])
+    invited = Host(f"h {name}", "", ("web",), name.encode(), at, at + 60, name=wanted)
+    joined = msgspec.structs.replace(invited, credential=f"key {name}".encode(), expires_at=None)
+    known = next(iter(state.acl.hosts_named(wanted)), None)
+    former = (known.credential, known.modify_index) if known and known.expires_at else (b"", 0)
+    index = state.next_index
+    endings = [
+        commands.DeleteHost(name, at, joined.id),
+        DismissHost(name, at, joined.id),
+        commands.SetHost(name, at, msgspec.structs.replace(joined, name=name), joined.credential, index + 1),
+        commands.BeginRevocation(f"revoke {name}", at, state.roots_index, Stolen("host", joined.id, wanted), ()),
+    ]
+    story = [
+        commands.EnsureHost(f"invite {name}", at, invited, *former),
+        commands.SetHost(f"join {name}", at, joined, invited.credential, index),
+        *chance.sample(endings, 2),
+        Readmit(f"readmit {name}", at, name_principal(wanted)),
+    ]
+    return story[: chance.choice((1, 3, 4, 5, 5))]
 
 
 def _holder_commands(state, name, at, chance):

@@ -31,6 +31,16 @@ class JoinTokenRequest(WithNames, frozen=True):
     ] = UNSET
 
 
+class InvitationRequest(WithNames, frozen=True):
+    """Declares a host. An absent member means none, also for a host that has joined."""
+
+    services: tuple[str, ...] = ()
+    description: str = ""
+    ttl: Annotated[
+        Duration | float, Meta(description="Time in which the host must join: 1m to 24h, by default 1h.")
+    ] = 0
+
+
 class HostChange(WithNames, frozen=True):
     """Changes a host or a join token; absent members stay."""
 
@@ -69,7 +79,7 @@ class BarRequest(Document, frozen=True):
 
 
 class BarAnswer(Document, frozen=True, omit_defaults=True):
-    """Machine or subject whose JWTs are refused."""
+    """Machine or subject whose JWTs are refused, or the barred name of a host."""
 
     id: str
     name: Annotated[str, Meta(description="Of the host that the machine was; empty for the subject of a login.")]
@@ -78,6 +88,7 @@ class BarAnswer(Document, frozen=True, omit_defaults=True):
     readmit_time: Annotated[datetime | None, Meta(description="Only JWTs from before this time are still refused.")] = (
         None
     )
+    host_id: Annotated[str, Meta(description="Only for a barred name: the last host that had it.")] = ""
 
 
 class MachineStringAnswer(Document, frozen=True):
@@ -166,6 +177,13 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
             create_index=host.create_index,
             modify_index=host.modify_index,
         )
+
+
+class InvitationAnswer(Document, frozen=True):
+    """Host that has joined, or that has a new join token."""
+
+    changed: Annotated[bool, Meta(description="False if the host has joined, and had these settings.")]
+    host: HostAnswer
 
 
 class HostsStatus(Document, frozen=True):

@@ -16,7 +16,14 @@ from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import codes_of, decode, instant
 from caserver.server.api.documents.grants import WithNames
 from caserver.server.api.documents.holders import Straggler
-from caserver.server.api.documents.hosts import HostAnswer, HostChange, HostsStatus, JoinTokenRequest
+from caserver.server.api.documents.hosts import (
+    HostAnswer,
+    HostChange,
+    HostsStatus,
+    InvitationAnswer,
+    InvitationRequest,
+    JoinTokenRequest,
+)
 from caserver.server.api.documents.login import seconds
 from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
@@ -24,7 +31,7 @@ from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.authority.grants.claims import address_warnings, sharing_warnings
 from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.node.survey import Survey
-from caserver.server.operations.login import CreateJoinToken, RemoveHost, UpdateHost
+from caserver.server.operations.login import CreateJoinToken, EnsureInvited, RemoveHost, UpdateHost
 from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.acl import ACLState, new_id
 from caserver.server.state.stored.level_numbers import GRANTS_LEVEL, MACHINES_LEVEL, NAMES_LEVEL
@@ -53,9 +60,37 @@ async def create_join_token(node: NodeView, call: Call) -> Reply:
         request = replace(request, names=given.names)
     answer = await node.leader.execute(call.caller(node), request)
     await reached(node, answer.host.modify_index)
-    document = HostAnswer.of(answer.host, join_token=secret.reveal(), join=_join(node, answer.host, secret))
-    document = _with_warnings(document, node, answer.host, given)
-    return json_reply(node, call, replace(document, server_names=server_names(node)))
+    return json_reply(node, call, _with_warnings(_invited(node, answer.host, secret), node, answer.host, given))
+
+
+async def put_invitation(node: NodeView, call: Call) -> Reply:
+    """Invite the host with this name unless it has joined, and give it these services and names. It is safe to repeat.
+
+    A new join token replaces an unused one. A name whose host was revoked, deleted or renamed gets the code ``NameBarred``,
+    until an operator readmits it.
+    """
+    heading = "Bad request: invitation decoding failed: "
+    given = decode(call.text, InvitationRequest, heading)
+    secret = new_secret(node)
+    request = EnsureInvited(
+        name=id_of(call.tail, "host name", fold=False),
+        services=given.services,
+        description=given.description,
+        names=given.names,
+        host_id=new_id(node.entropy.bytes(16)),
+        secret=secret,
+        lifetime=seconds(given.ttl, heading, "TTL"),
+    )
+    answer = await node.leader.execute(call.caller(node), request)
+    host = answer.host
+    await reached(node, host.modify_index)
+    document = HostAnswer.of(host) if host.expires_at is None else _invited(node, host, secret)
+    return json_reply(node, call, InvitationAnswer(answer.is_changed, _with_warnings(document, node, host, given)))
+
+
+def _invited(node: NodeView, host: Host, secret: Secret) -> HostAnswer:
+    document = HostAnswer.of(host, join_token=secret.reveal(), join=_join(node, host, secret))
+    return replace(document, server_names=server_names(node))
 
 
 def _with_warnings(document: HostAnswer, node: NodeView, host: Host, given: WithNames) -> HostAnswer:
@@ -206,7 +241,7 @@ async def put_host(node: NodeView, call: Call) -> Reply:
 async def delete_host(node: NodeView, call: Call) -> Reply:
     """Delete a host with its tokens, or an unused join token.
 
-    If the host has joined with a JWT, its machine is barred, unless the request has ``?rejoin``.
+    The name of the host is barred, or its machine if it has joined with a JWT, unless the request has ``?rejoin``.
     """
     may_rejoin = call.options.flag("rejoin") and node.log.state.level >= MACHINES_LEVEL
     return await removed(node, call, RemoveHost(id_of(call.tail, "host ID"), may_rejoin or UNSET))

@@ -51,12 +51,15 @@ async def leave(node: NodeView, call: Call) -> Reply:
 async def list_bars(node: NodeView, call: Call) -> Reply:
     """Return the machines and subjects whose JWTs are refused, and those that were readmitted."""
     acl = await read_acls(node, call)
-    return await list_reply(node, call, (_bar(*each) for each in sorted(bars_of(node.log.state).items())), acl)
+    wants_names = call.options.flag("names")  # programs of former releases take each item for a machine or subject
+    bars = sorted(bars_of(node.log.state).items())
+    listed = (_bar(principal, bar) for principal, bar in bars if wants_names or not bar.host_id)
+    return await list_reply(node, call, listed, acl)
 
 
 def _bar(principal: Principal, bar: Bar) -> BarAnswer:
     ended = None if bar.readmitted_at is None else instant(bar.readmitted_at)
-    return BarAnswer(principal.id, bar.name, PrincipalAnswer.of(principal), instant(bar.at), ended)
+    return BarAnswer(principal.id, bar.name, PrincipalAnswer.of(principal), instant(bar.at), ended, bar.host_id or "")
 
 
 async def create_bar(node: NodeView, call: Call) -> Reply:
@@ -66,5 +69,5 @@ async def create_bar(node: NodeView, call: Call) -> Reply:
 
 
 async def delete_bar(node: NodeView, call: Call) -> Reply:
-    """Readmit a barred machine or subject. Its earlier JWTs stay refused."""
+    """Readmit a barred machine, subject or name. Earlier JWTs stay refused."""
     return await removed(node, call, EndBar(id_of(call.tail, "bar ID")))

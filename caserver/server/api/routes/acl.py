@@ -14,6 +14,8 @@ from caserver.server.api.documents.hosts import (
     HostAnswer,
     HostChange,
     HostsStatus,
+    InvitationAnswer,
+    InvitationRequest,
     JoinTokenRequest,
     MachineStringAnswer,
 )
@@ -53,6 +55,7 @@ from caserver.server.operations.login import (
     CreateBindingRule,
     CreateJoinToken,
     EndBar,
+    EnsureInvited,
     PutAuthMethod,
     RemoveAuthMethod,
     RemoveBindingRule,
@@ -151,6 +154,7 @@ _WHILE_ENABLED = (
     _conditional(_delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule)),
     Route("POST", "/v1/acl/join", login.join, answer=TokenAnswer, takes=JoinRequest),
     _put("/v1/acl/join-token", hosts.create_join_token, CreateJoinToken, JoinTokenRequest, HostAnswer),
+    _put("/v1/acl/invitation/{name}", hosts.put_invitation, EnsureInvited, InvitationRequest, InvitationAnswer),
     _get("/v1/acl/hosts", hosts.list_hosts, ACL_READ, tuple[HostAnswer, ...]),
     _get(
         "/v1/acl/hosts/status",
@@ -162,12 +166,18 @@ _WHILE_ENABLED = (
     _put("/v1/acl/host/{id}", hosts.put_host, UpdateHost, HostChange, HostAnswer),
     replace(
         _delete("/v1/acl/host/{id}", hosts.delete_host, RemoveHost),
-        parameters=(Parameter("rejoin", "Do not bar the machine of a host that has joined with a JWT.", Present),),
+        parameters=(Parameter("rejoin", "Bar neither the name nor the machine of the host.", Present),),
     ),
     # Machines that join with a JWT
     _get("/v1/acl/machine-string/{name}", machines.get_machine_string, ACL_READ, MachineStringAnswer),
     Route("POST", "/v1/acl/leave", machines.leave, answer=bool, body_max=KIB),
-    _get("/v1/acl/bars", machines.list_bars, ACL_READ, tuple[BarAnswer, ...]),
+    _get(
+        "/v1/acl/bars",
+        machines.list_bars,
+        ACL_READ,
+        tuple[BarAnswer, ...],
+        Parameter("names", "Also lists the barred names of hosts.", Present),
+    ),
     _put("/v1/acl/bar", machines.create_bar, BeginBar, BarRequest, bool),
     _delete("/v1/acl/bar/{id}", machines.delete_bar, EndBar),
 )

@@ -25,6 +25,7 @@ from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
     AuthMethodWritten,
     BindingRuleWritten,
+    HostEnsured,
     HostWritten,
     PutAuthMethod,
     RemoveAuthMethod,
@@ -44,7 +45,7 @@ _CONTENDED = "other requests changed the same token or policy several times; rea
 _log = structlog.get_logger("caserver.authority.acl_writes")
 
 # Returns the command that does what a request asks, or the answer if there is nothing to do.
-Decide = Callable[[CAState, Caller, Any], ACLCommand | Removed]
+Decide = Callable[[CAState, Caller, Any], ACLCommand | Answer]
 # These take turns. The command of a deletion names no index, so it must not follow a change that is still on its way.
 _Conditional = UpdatePolicy | RemovePolicy | PutAuthMethod | RemoveAuthMethod | UpdateBindingRule | RemoveBindingRule
 # Finds what an answer shows by the ID in the record of its request.
@@ -54,6 +55,7 @@ _FINDERS: Mapping[type[Answer], Callable[[ACLState, str], object]] = {
     AuthMethodWritten: ACLState.auth_method,
     BindingRuleWritten: lambda acl, found: acl.binding_rules.get(found),
     HostWritten: ACLState.host,
+    HostEnsured: ACLState.host,
 }
 
 
@@ -100,7 +102,7 @@ class ACLWrites:
 
     async def _commit(self, decide: Decide, write: Write, request: Request[Any], attempt: Attempt) -> Answer:
         decision = decide(attempt.state, attempt.caller, request)
-        if isinstance(decision, Removed):
+        if isinstance(decision, Answer):
             return decision
         host = host_that_can_wait(attempt.state.acl, decision)
         if earlier := self._gathering.login_of(host):
@@ -153,6 +155,8 @@ def _subject(answer: Answer) -> str:
             return name
         case BindingRuleWritten(rule=BindingRule(id=found)) | HostWritten(host=Host(id=found)):
             return found
+        case HostEnsured(host=host):
+            return host.id
         case ModeStored(mode=mode):
             return str(mode)
         case _:

@@ -13,7 +13,8 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
-from caserver.errors import ErrorCode, InvalidRequest, PermissionDenied, Unavailable
+from caserver.common.text.times import format_time
+from caserver.errors import Conflict, ErrorCode, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
 from caserver.server.acl.binding_rules import SERVICE_NAME
@@ -31,14 +32,15 @@ from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
-from caserver.server.operations.login import CreateJoinToken, Join, RemoveHost, UpdateHost
+from caserver.server.operations.login import CreateJoinToken, EnsureInvited, HostEnsured, Join, RemoveHost, UpdateHost
 from caserver.server.operations.request import Answer
 from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
+from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name
 from caserver.server.state.machine.removals import key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
-from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, SetHost
+from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, EnsureHost, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, TOKEN_LIFETIME, Contact, Host
 from caserver.server.state.stored.machine_commands import DismissHost
@@ -66,6 +68,7 @@ class Hosts:
         self._told: set[bytes] = set()  # join tokens whose sender was told that it needs a new key
         self.write_handlers: WriteHandlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
+            EnsureInvited: partial(writes.manage, self._ensure),
             Join: self._join,
             UpdateHost: partial(writes.manage, self._update),
             RemoveHost: partial(writes.manage, self._remove),
@@ -80,10 +83,7 @@ class Hosts:
         uses = 1 if request.uses is UNSET else request.uses
         if not 1 <= uses <= USES_MAX:
             raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")
-        longest = EXPIRES_MAX if uses == 1 else _GROUP_EXPIRES_MAX
-        if not EXPIRES_MIN <= request.lifetime <= longest:
-            least, most = (format_go_duration(float(each)) for each in (EXPIRES_MIN, longest))
-            raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
+        _check_lifetime(request.lifetime, EXPIRES_MAX if uses == 1 else _GROUP_EXPIRES_MAX)
         host = Host(
             id=request.host_id,
             description=request.description,
@@ -96,6 +96,27 @@ class Hosts:
         )
         host = self._with_names(state, host, request.names) if request.names else host
         return SetHost(caller.request_id, now, host, b"", 0)
+
+    def _ensure(self, state: CAState, caller: Caller, request: EnsureInvited) -> ACLCommand | HostEnsured:
+        """Never invite a host that has joined: a machine that claims to have lost its key may be the thief's."""
+        now = self._writes.now
+        _check_services(request.services)
+        check_description(request.description)
+        _check_lifetime(request.lifetime, EXPIRES_MAX)
+        known = _ensurable(state, request.name)
+        before = known or Host(request.host_id, "", (), b"", now, now, name=request.name)
+        is_same_set = {*before.services} == {*request.services}
+        services = before.services if is_same_set else tuple(dict.fromkeys(request.services))
+        names = Names(request.names.dns_names or (), request.names.ip_addresses or (), request.names.shared)
+        host = self._with_names(state, replace(before, services=services, description=request.description), names)
+        if host.expires_at is not None:
+            credential = self._hasher.hash(state, request.secret)
+            host = replace(
+                host, id=request.host_id, credential=credential, created_at=now, expires_at=now + request.lifetime
+            )
+        if host == known:
+            return HostEnsured(host, is_changed=False)
+        return EnsureHost(caller.request_id, now, host, before.credential, before.modify_index)
 
     def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
         host = known = find_host(state.acl, request.host)
@@ -201,11 +222,26 @@ class Hosts:
     def _remove(self, state: CAState, caller: Caller, request: RemoveHost) -> ACLCommand | Removed:
         if (host := state.acl.host(request.host_id)) is None:
             return Removed(state.index)
-        if host.principal and request.may_rejoin:
+        if request.may_rejoin and (host.principal or has_lasting_name(state, host)):
             return DismissHost(caller.request_id, self._writes.now, host.id)
         if host.principal:
             require_room_for_bar(state, "delete this host with -rejoin, or first readmit machines that no longer exist")
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
+
+
+def _ensurable(state: CAState, name: str) -> Host | None:
+    """Return the host or join token with this name, if there is one. Conflict if a repeated invitation must not touch it."""
+    if (bar := bar_on_name(state, name)) is not None:
+        fate = "revoked" if bar.is_revoked else "revoked, deleted or renamed"
+        raise Conflict(
+            f'the name "{bar.name}" is barred, because its host was {fate} at {format_time(bar.at)}; '
+            f"if no thief has that machine, run: caserver readmit {bar.name}"
+        ).with_code(ErrorCode.NAME_BARRED, name=bar.name)
+    known = min(state.acl.hosts_named(name), key=lambda host: host.create_index, default=None)
+    check_name(state.acl, name, known.id if known else "")
+    if known is not None and known.uses:
+        raise Conflict(f'"{name}" is the name of a join token for several hosts; choose another name')
+    return known
 
 
 def _with_machine(state: CAState, host: Host, address: str, machine: dict[str, str], *, is_join: bool) -> Host:
@@ -236,6 +272,12 @@ def _used_until(acl: ACLState, host: Host, now: int) -> int:
         return host.proved_at
     tokens = acl.tokens_in(acl.group(HOST_METHOD, host.id))
     return max((each.created_at + SKEW_MAX for each in tokens if each.created_at <= now), default=0)
+
+
+def _check_lifetime(lifetime: int, longest: int) -> None:
+    if not EXPIRES_MIN <= lifetime <= longest:
+        least, most = (format_go_duration(float(limit)) for limit in (EXPIRES_MIN, longest))
+        raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
 
 
 def _check_services(services: tuple[str, ...]) -> None:

@@ -8,7 +8,7 @@ may change with its version, no clock and no keyring. Times, serial numbers and 
   ``request_ids``: gives a retry the first result.
 * ``ledger``: records and evicts issued leaves. ``expiry``: when a root or leaf may be pruned.
 * ``acl_apply``: tokens, policies and hosts. ``edits``: when each was last edited.
-  ``bars``: refused machines and subjects.
+  ``bars``: refused machines and subjects. ``name_bars``: refused names of hosts.
 * ``join_groups``: the hosts of one join token. ``host_ends``: when the host of a machine expires.
 * ``grants_apply``: who owns a granted name. ``claims``: finds these names.
 * ``federation_apply``: partners. ``jwt_apply``: the keys of JWT-SVIDs. ``trial_apply``: the trial of ML-DSA.

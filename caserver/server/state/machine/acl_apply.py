@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caserver.server.state.machine.bars import apply_bar, is_barred, with_bar
 from caserver.server.state.machine.grants_apply import refuse_taken, with_host_change
 from caserver.server.state.machine.ledger import without
+from caserver.server.state.machine.name_bars import refuse_name, with_lost_name
 from caserver.server.state.machine.removals import (
     bar_host,
     key_conflict,
@@ -45,6 +46,7 @@ from caserver.server.state.stored.commands import (
     DeleteHost,
     DeletePolicy,
     DeleteToken,
+    EnsureHost,
     LoginCommand,
     SetACLMode,
     SetAuthMethod,
@@ -82,8 +84,11 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     acl, subject = changed
     record = RequestRecord(command.at, index, subject)
     requests = with_request(state, command.request_id, record)
+    state = _with_former_names(state, command)
     if isinstance(command, SetHost):
         state = with_host_change(state, state.acl.hosts.get(command.former), command.host)
+    if isinstance(command, EnsureHost) and (replaced := _replaced_join_token(state.acl, command)):
+        state = bar_host(state, replaced)  # no restore brings its secret back
     if (deleted := _deleted_host(state.acl, command)) is not None:
         state = bar_host(replace(with_host_change(state, deleted, None), acl=acl), deleted)
         if deleted.principal and not isinstance(command, DismissHost):
@@ -94,7 +99,26 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
     return replace(state, index=index, acl=replace(acl, index=index), requests=requests), Applied(index)
 
 
+def _with_former_names(state: CAState, command: _Write) -> CAState:
+    """Bar the name of each host that a command deletes or renames. The bar of a deleted machine has its name already."""
+    deleted = _deleted_host(state.acl, command)
+    if deleted is not None and not deleted.principal:
+        state = with_lost_name(state, deleted, command.at, may_return=isinstance(command, DismissHost))
+    if isinstance(command, SetHost):
+        former = state.acl.hosts.get(command.former)
+        if former is not None and (former.name or "").lower() != (command.host.name or "").lower():
+            state = with_lost_name(state, former, command.at)
+    return state
+
+
+def _replaced_join_token(acl: ACLState, command: EnsureHost) -> Host | None:
+    former = acl.hosts.get(command.former)
+    return former if former is not None and former.id != command.host.id else None
+
+
 def _changed(state: CAState, command: _Write, index: Index) -> Refused | _Changed:
+    if isinstance(command, EnsureHost) and (refusal := refuse_name(state, command)) is not None:
+        return refusal
     if isinstance(command, SetHost) and state.level >= HOST_KEYS_LEVEL:
         refusal = (
             _refuse_key(state, command) or _refuse_login_change(state.acl, command) or _refuse_names(state, command)
@@ -121,7 +145,8 @@ def _refuse_key(state: CAState, command: SetHost) -> Refused | None:
 
 def _refuse_names(state: CAState, command: SetHost) -> Refused | None:
     host, former = command.host, state.acl.hosts.get(command.former)
-    return refuse_taken(state, host.claims, (former and former.claims) or (), host.id) if host.claims else None
+    owner = former if former and isinstance(command, EnsureHost) else host  # a replaced join token is no rival
+    return refuse_taken(state, host.claims, (former and former.claims) or (), owner.id) if host.claims else None
 
 
 def with_host_services(acl: ACLState, hosts: Iterable[Host], index: int) -> ACLState:

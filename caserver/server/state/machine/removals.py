@@ -37,7 +37,8 @@ HOSTS_MAX = 10_000
 INITIAL_TOKENS_MAX = 100
 REVOKED_TOKENS_MAX = 10_000
 LEAF_KEYS_MAX = 50_000
-BARS_MAX = 10_000  # only a revocation adds more
+BARS_MAX = 10_000  # of machines and subjects; only a revocation adds more
+NAME_BARS_MAX = 10_000
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
 
@@ -47,12 +48,12 @@ def removals_of(state: CAState) -> Removals:
 
 
 def bars_of(state: CAState) -> Map[Principal, Bar]:
-    """Return the barred machines and subjects, and the readmitted ones."""
+    """Return the barred machines, subjects and names, and the readmitted ones."""
     return (state.removals and state.removals.bars) or Map()
 
 
 def barred_in(bars: Mapping[Principal, Bar]) -> set[Principal]:
-    """Return the machines and subjects that were not readmitted."""
+    """Return the machines, subjects and names that were not readmitted."""
     return {principal for principal, bar in bars.items() if bar.readmitted_at is None}
 
 
@@ -315,11 +316,24 @@ def _latest_leaf_keys(keys: Map[int, int] | UnsetType, _update: _Update) -> Map[
 
 
 def _bounded_bars(bars: Map[Principal, Bar] | UnsetType, _update: _Update) -> Map[Principal, Bar] | UnsetType:
-    """Drop the oldest readmissions. A bar itself is never forgotten."""
-    if not bars or len(bars) <= BARS_MAX:
+    """Drop the oldest readmissions. The bar of a machine or subject is never forgotten.
+
+    Names have a limit of their own. Those of revoked hosts go last, so that routine deletions never displace them.
+    """
+    if not bars or len(bars) <= min(BARS_MAX, NAME_BARS_MAX):
         return bars
-    ended = ((bar.readmitted_at, principal) for principal, bar in bars.items() if bar.readmitted_at is not None)
-    return without(bars, [principal for _, principal in nsmallest(len(bars) - BARS_MAX, ended)])
+    names = [
+        ((bar.readmitted_at is None, bool(bar.is_revoked), bar.at), principal)
+        for principal, bar in bars.items()
+        if bar.host_id
+    ]
+    ended = (
+        (bar.readmitted_at, principal)
+        for principal, bar in bars.items()
+        if bar.readmitted_at is not None and not bar.host_id
+    )
+    dropped = (*nsmallest(len(names) - NAME_BARS_MAX, names), *nsmallest(len(bars) - len(names) - BARS_MAX, ended))
+    return without(bars, [principal for _, principal in dropped])
 
 
 def _bounded_roots(roots: tuple[BarredRoot, ...], update: _Update) -> tuple[BarredRoot, ...]:

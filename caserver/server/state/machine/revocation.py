@@ -15,6 +15,7 @@ from caserver.server.state.machine.acl_apply import apply_acl
 from caserver.server.state.machine.bars import refuse_bar, with_bar
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens
+from caserver.server.state.machine.name_bars import with_revoked_names
 from caserver.server.state.machine.removals import removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.machine.restore_inputs import RestoreInputs
@@ -63,8 +64,8 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
         if (refusal := refuse_bar(after, login)) is not None:
             return state, refusal
         after = with_bar(replace(after, acl=replace(after.acl, index=index)), login, Bar("", command.at))
-    if command.stolen.kind == "host" and (join_tokens := open_join_tokens(after.acl, [command.stolen.id])):
-        after = replace(after, acl=with_hosts(after.acl, gone=join_tokens))  # the stolen machine may still have it
+    if command.stolen.kind == "host":
+        after = _without_ways_back(after, command, index)
     return replace(
         with_removals(after, _remembered(after, command)),
         index=index,
@@ -182,6 +183,14 @@ def _deletion(acl: ACLState, command: BeginRevocation) -> DeleteHost | DeleteTok
     if stolen.kind == "token" and stolen.id in acl.tokens:
         return DeleteToken(command.request_id, command.at, stolen.id)
     return None
+
+
+def _without_ways_back(state: CAState, command: BeginRevocation, index: int) -> CAState:
+    """Bar the names of a stolen host, and end the join token of its group: the stolen machine may still have it."""
+    if join_tokens := open_join_tokens(state.acl, [command.stolen.id]):
+        state = replace(state, acl=with_hosts(state.acl, gone=join_tokens))
+    barred = with_revoked_names(state, command.stolen.id, command.at)
+    return state if barred is state else replace(barred, acl=replace(barred.acl, index=index))
 
 
 def _remembered(state: CAState, command: BeginRevocation) -> Removals:

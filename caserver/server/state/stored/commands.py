@@ -515,6 +515,12 @@ class SetHost(BaseCommand, frozen=True):
     token: Token | None = None
 
 
+class EnsureHost(SetHost, frozen=True):
+    """Like ``SetHost``, but refused if the name of the host is barred, or belongs to another host."""
+
+    level: ClassVar[int] = 5
+
+
 class DeleteHost(BaseCommand, frozen=True):
     """Delete a host with all its tokens. If it has joined with a JWT, bar its machine."""
 
@@ -524,7 +530,7 @@ class DeleteHost(BaseCommand, frozen=True):
 
 
 TrustCommand = SetDenied | DistrustRoot | DropLinks | SetPendingKey | SetCSR
-HostCommand = SetHost | DeleteHost | DismissHost | MarkDeparture
+HostCommand = SetHost | EnsureHost | DeleteHost | DismissHost | MarkDeparture
 BarCommand = AddBar | Readmit
 LoginCommand = SetAuthMethod | DeleteAuthMethod | SetBindingRule | DeleteBindingRule | HostCommand
 ACLCommand = (

@@ -21,4 +21,5 @@ MLDSA_LEVEL = 4
 MACHINES_LEVEL = 4  # machines join with a JWT, and the state bars machines and subjects
 CAS_LEVEL = 5  # the leader checks that the object of a write has not changed since it was read
 CODES_LEVEL = 5  # answers between servers have codes beside their sentences
+NAME_BARS_LEVEL = 5  # the state bars the names that hosts have lost
 PRESENCE_LEVEL = 5  # the leader finishes a revocation, and the host of an ephemeral machine ends by itself

@@ -283,7 +283,7 @@ class Removals(Value, frozen=True):
     old_roots: tuple[RootID, ...] | UnsetType = UNSET  # withdrawn roots beyond the limit of ``roots``; level 3
     given_roots: tuple[GivenRoot, ...] | UnsetType = UNSET  # level 3
     destroyed_keys: tuple[str, ...] | UnsetType = UNSET  # labels in a device, latest last; level 3
-    bars: Map[Principal, Bar] | UnsetType = UNSET  # machines and subjects whose JWTs are refused; level 4
+    bars: Map[Principal, Bar] | UnsetType = UNSET  # refused machines and subjects; level 4. Also names; level 5
 
 
 class Stolen(Value, frozen=True):

@@ -247,6 +247,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "SetCSR",
         "SetDenied",
         "SetHost",
+        "EnsureHost",
         "SetIntermediate",
         "SetOwnIntermediate",
         "SetServiceGrant",

@@ -300,6 +300,7 @@ _SIMPLE = (
     login.UpdateBindingRule(binding_rule(RULE, method="old", name="db")),
     login.RemoveBindingRule(RULE),
     login.CreateJoinToken(NEW, secret_of(NEW), ("web",), "", 3600),
+    login.EnsureInvited("web-1", ("web",), "", grants.Names(), NEW, secret_of(NEW), 3600),
     login.UpdateHost(HOST, ("db",), None, None),
     login.RemoveHost(HOST),
     login.BeginBar("old", "stolen"),

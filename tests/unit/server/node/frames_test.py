@@ -134,6 +134,7 @@ REQUESTS: list[Request[Any]] = [
     login.LogIn("m1", SECRET, {"pod": "web-1"}, "a1", SECRET),
     login.LogOut(),
     login.CreateJoinToken("h1", SECRET, ("web",), "", 60),
+    login.EnsureInvited("web-1", ("web",), "", grants.Names(), "h1", SECRET, 60),
     login.Join(SECRET, None, "a1", SECRET),
     login.UpdateHost("h1", ("web",), None, ""),
     login.RemoveHost("h1"),
