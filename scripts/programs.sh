@@ -2,6 +2,7 @@
 
 # Each Debian package, with a command or a file that shows its presence.
 test_packages=(
+    ansible-core:ansible-playbook
     binutils:readelf
     chromium:chromium
     curl:curl
@@ -31,6 +32,8 @@ test_packages=(
     'python3-venv:/usr/lib*/python3*/ensurepip'
     rpm:rpm
     opensc:pkcs11-tool
+    openssh-client:ssh
+    openssh-server:sshd
     softhsm2:softhsm2-util
     swtpm:swtpm
     systemd:/usr/lib/systemd/systemd

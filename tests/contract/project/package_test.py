@@ -54,7 +54,14 @@ def test_a_wheel_from_the_source_archive_runs_elsewhere(tmp_path: Path) -> None:
     def shown(name: str) -> str:
         return run("-m", "caserver", "help", name, directory=tmp_path, PYTHONPATH=str(installed))
 
-    patterns = ("configs/*", "deploy/caserver*", "deploy/monitoring/*", "deploy/vault/*", "deploy/examples/**/*")
+    patterns = (
+        "configs/*",
+        "deploy/caserver*",
+        "deploy/ansible/*",
+        "deploy/monitoring/*",
+        "deploy/vault/*",
+        "deploy/examples/**/*",
+    )
     files = [path for each in patterns for path in ROOT.glob(each) if path.is_file() and path.suffix != ".pyc"]
     assert (shown("configs") + shown("deploy/")).split() == sorted(str(path.relative_to(ROOT)) for path in files)
     assert shown("deploy/monitoring/dashboard.json") == (ROOT / "deploy/monitoring/dashboard.json").read_text()

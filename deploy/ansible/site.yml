@@ -1,0 +1,165 @@
+# Sets up the servers, applies mesh.hcl, and joins the hosts. It is safe to repeat: see `caserver help ansible`.
+# caserver must be installed on this machine, and on all machines of the inventory.
+- name: Set up the servers
+  hosts: caserver_servers
+  gather_facts: false
+  vars: &shared
+    # It holds the cluster secret and the management token. Keep it safe, and out of git.
+    cluster_dir: "{{ playbook_dir }}/cluster"
+    # Runs caserver on this machine as in an admin shell. The token stays in its file.
+    as_admin: [bash, -c, '. "$0" && exec caserver "$@"', "{{ cluster_dir }}/admin.env"]
+    started_file: "{{ cluster_dir }}/.started"
+    copied_folder: /run/caserver-folder
+  tasks:
+    - name: Refuse check mode
+      ansible.builtin.assert:
+        that: not ansible_check_mode
+        fail_msg: This playbook has no check mode. To see what mesh.hcl would change, run `caserver apply -dry-run mesh.hcl`.
+        quiet: true
+      run_once: true
+
+    - name: Look for an installed server
+      ansible.builtin.stat:
+        path: /etc/caserver/conf.d/agent.hcl
+        get_checksum: false
+      register: settings
+
+    - name: Require the folder of a cluster that exists
+      ansible.builtin.assert:
+        that: >-
+          (cluster_dir ~ '/admin.env') is file
+          or not ansible_play_hosts | map('extract', hostvars, ['settings', 'stat', 'exists']) is any
+        fail_msg: The servers belong to a cluster, but its folder is missing. Copy that folder to {{ cluster_dir }}.
+        quiet: true
+      run_once: true
+
+    - name: Write the folder of a new cluster
+      ansible.builtin.command:
+        argv: "{{ ['caserver', 'init', '-domain=' ~ caserver_domain, '-out=' ~ cluster_dir] + names | zip(addresses) | map('join', '=') | list }}"
+        creates: "{{ cluster_dir }}/admin.env"
+      vars:
+        names: "{{ groups.caserver_servers }}"
+        addresses: "{{ names | map('extract', hostvars, 'ansible_host') | list }}"
+      delegate_to: localhost
+      run_once: true
+
+    # A stolen server could claim to be empty, and would then get the present secret.
+    - name: Keep the cluster secret from empty servers once the cluster has started
+      ansible.builtin.assert:
+        that: settings.stat.exists or started_file is not file
+        fail_msg: >-
+          {{ inventory_hostname }} has no server, and the cluster has started already.
+          Follow `caserver help lost-server`, or `caserver help servers` for a new server.
+        quiet: true
+
+    - name: Install the server
+      block:
+        - name: Copy the folder of the server
+          ansible.builtin.copy:
+            src: "{{ cluster_dir }}/{{ inventory_hostname }}/"
+            dest: "{{ copied_folder }}/"
+            mode: "0600"
+            directory_mode: "0700"
+          when: not settings.stat.exists
+          no_log: true
+
+        - name: Install and start the server
+          ansible.builtin.command:
+            argv: [caserver, install, -format=json, "{{ '/etc/caserver' if settings.stat.exists else copied_folder }}"]
+          register: server
+          changed_when: server.rc == 0 and (server.stdout | from_json).Changed
+      always:
+        - name: Delete the copied folder
+          ansible.builtin.file:
+            path: "{{ copied_folder }}"
+            state: absent
+
+    - name: Require all servers for the first start
+      ansible.builtin.assert:
+        that: started_file is file or ansible_play_hosts == ansible_play_hosts_all
+        fail_msg: >-
+          A new cluster starts only when all its servers run.
+          Repair {{ ansible_play_hosts_all | difference(ansible_play_hosts) | join(', ') }}, and run the playbook again.
+        quiet: true
+      run_once: true
+
+    - name: Manage the cluster from this machine
+      delegate_to: localhost
+      run_once: true
+      block:
+        - name: Wait for the root CA
+          ansible.builtin.command:
+            argv: "{{ as_admin + ['roots', '-format=pem'] }}"
+          register: roots
+          until: roots.rc == 0 and roots.stdout != ''
+          retries: 30
+          delay: 1
+          changed_when: false
+
+        - name: Note that the cluster has started
+          ansible.builtin.copy:
+            content: "While this file exists, the playbook sends the cluster secret to no machine.\n"
+            dest: "{{ started_file }}"
+            mode: "0600"
+          when: started_file is not file
+
+        - name: Apply mesh.hcl
+          ansible.builtin.command:
+            argv: "{{ as_admin + ['apply', '-format=json', playbook_dir ~ '/mesh.hcl'] }}"
+          register: mesh
+          changed_when: mesh.rc == 0 and (mesh.stdout | from_json).Changed
+
+- name: Join the hosts
+  hosts: caserver_hosts
+  gather_facts: false # a revoked host may be off, or obey a thief: nothing contacts a host before the leader has accepted its name
+  vars:
+    <<: *shared
+    answer: "{{ invitation.stdout | default('{}', true) | from_json }}"
+  tasks:
+    # The tasks that handle a join string show nothing. So each is followed by one that reports its failure.
+    - name: Invite the host unless it has joined
+      ansible.builtin.command:
+        argv: "{{ as_admin + ['invite', inventory_hostname, '-ensure', '-format=json'] + services + caserver_names | default([]) }}"
+      vars:
+        services: "{{ caserver_services | map('regex_replace', '^', '-service=') | list }}"
+      delegate_to: localhost
+      register: invitation
+      changed_when: invitation.rc == 0 and (invitation.stdout | from_json).Changed
+      failed_when: false
+      no_log: true
+
+    - name: Leave out a revoked host
+      when: answer.Barred | default(false)
+      block:
+        - name: Report the revoked host
+          ansible.builtin.debug:
+            msg: "Left out {{ inventory_hostname }}: its name is barred until `caserver readmit {{ inventory_hostname }}`."
+
+        - name: End the play for the revoked host
+          ansible.builtin.meta: end_host
+
+    - name: Report a failed invitation
+      ansible.builtin.fail:
+        msg: "{{ invitation.stderr | default(invitation.msg, true) }}"
+      when: invitation.rc != 0
+
+    - name: Join, and start the workload agent for each service
+      ansible.builtin.command:
+        argv: "{{ ['caserver', 'install', '-format=json', '-service=' ~ item.key, '-out=/run/caserver/' ~ item.key] + item.value + join_flags }}"
+        stdin: "{{ omit if answer.Host.Joined else answer.Host.Join }}" # other users can see arguments
+      vars:
+        join_flags: "{{ [] if answer.Host.Joined else ['-join-file=-'] }}"
+      loop: "{{ caserver_services | dict2items }}"
+      register: agent
+      changed_when: agent.rc == 0 and (agent.stdout | from_json).Changed
+      failed_when: false
+      no_log: true
+
+    - name: Report a failed installation
+      ansible.builtin.fail:
+        msg:
+          - "{{ (failures[0].stderr | default(failures[0].msg, true)) if failures else 'This machine has joined as another host.' }}"
+          - "If the machine was rebuilt, run `caserver hosts delete {{ inventory_hostname }} -rejoin`, and then the playbook."
+      vars:
+        failures: "{{ agent.results | rejectattr('rc', 'eq', 0) | list }}"
+      when: failures | length > 0 or not answer.Host.ID.startswith((agent.results[0].stdout | from_json).HostID)
