@@ -8,7 +8,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from caserver.common.join_string import PREFIX
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.manual import Typed, all_compared, blocks, steps
 from tests.testkit.processes import hosts, netns
@@ -37,7 +36,7 @@ def reader(tmp_path) -> Iterator[Reader]:
     with hosts.booted(tmp_path / "hosts", MACHINES) as site:
         install_wheel(site, tmp_path / "source")
         site["web"].run("systemctl enable --now nginx")
-        site["admin"].run(f"mkdir /dev/shm; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; export {SETTINGS}")
+        site["admin"].run(f"mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; export {SETTINGS}")
         yield Reader(site)
 
 
@@ -56,7 +55,7 @@ def require_no_secret(reader: Reader, printed: str) -> None:
     admin = reader.machines["admin"]
     secrets = [admin.run(f"cat cluster/{file}").strip() for file in ("ca1/cluster_secret", "management.token")]
     journals = "".join(host.run("journalctl --all") for host in reader.machines.values())
-    assert not leaks((printed + journals).encode(), *secrets, PREFIX)
+    assert not leaks((printed + journals).encode(), *secrets, "caserver-join-1/")
 
 
 def test_the_playbook_can_be_repeated_and_leaves_out_a_revoked_host(reader: Reader) -> None:
