@@ -36,6 +36,7 @@ ONE_WORDING = {
     'Cannot write -out="{out}"',
     "Error after deleting {done} of these hosts; repeat the command",
     "Cannot dismiss the holder",
+    "Cannot invite the host",
     "Error getting peers: Failed to retrieve raft configuration",
     "Error making the chains of the trial",
     'Error readmitting "{name}"',

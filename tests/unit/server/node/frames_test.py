@@ -185,6 +185,7 @@ ANSWERS: list[Answer] = [
     login.AuthMethodWritten(METHOD),
     login.BindingRuleWritten(RULE),
     login.HostWritten(acl_states.host()),
+    login.HostEnsured(acl_states.host(), is_changed=False),
     ca.CSRMade("pem"),
     ca.Removed(5),
     federation.PartnerChanged(5, ("warning",)),
