@@ -124,6 +124,7 @@ class NoteCode(StrEnum):
     OWN_ROOT_REPLACED = "OwnRootReplaced", "root"
     CA_KEY_OUTSIDE_DEVICE = "CAKeyOutsideDevice"
     CSR_KEY_OUTSIDE_DEVICE = "CSRKeyOutsideDevice"
+    ROTATION_BECOMES_DUE = "RotationBecomesDue"
     ROOT_ROTATES_AT_ONCE = "RootRotatesAtOnce", "root"
     TEMPLATE_NAMES_LOST = "TemplateNamesLost", "names"
     COMMON_NAME_LOST = "CommonNameLost", "name"

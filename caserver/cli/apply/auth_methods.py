@@ -30,6 +30,7 @@ from caserver.server.acl.binding_rules import check_rule, has_ambiguous_name, me
 from caserver.server.acl.issuers.risks import open_rules, shared_claim
 from caserver.server.acl.machines.checks import check_machine_rule, shared_jwts
 from caserver.server.api.documents.login import LIFETIME, decode_auth_method
+from caserver.server.api.route import BODY_MAX
 from caserver.server.authority.access.logins import LOCALITIES, check_method_name, checked_config
 from caserver.server.authority.access.tokens import EXPIRES_MAX, EXPIRES_MIN, check_description
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
@@ -59,7 +60,7 @@ class AuthMethods(Kind[Method, Method]):
     key = "auth_method"
 
     def identity(self, name: str) -> str:
-        """The servers ignore the case."""
+        """Return the name in lower case, because the servers ignore the case."""
         return name.lower()
 
     def read(self, name: str, block: Block) -> Method:
@@ -75,6 +76,7 @@ class AuthMethods(Kind[Method, Method]):
             locality=_locality(block.fields.text("token_locality", one_of=LOCALITIES) or ""),
             config=_read_config(block),
         )
+        block.require_size(_body(name, settings), BODY_MAX)
         rules = [_read_rule(inner, settings) for inner in block.repeated(REPEATED)]
         block.finish()
         return Method(settings, _sorted(rules))
@@ -86,7 +88,7 @@ class AuthMethods(Kind[Method, Method]):
             yield from _warnings(method, [other.settings for other in methods], known=())
 
     def stored(self, cluster: Cluster) -> dict[str, Stored[Method]]:
-        """The list has no configurations, so each method needs a request."""
+        """Read each method by itself, because the list has no configurations."""
         rules = _stored_rules(cluster)
         found = {}
         for name in (listed["Name"] for listed in cluster.read(routes.GET_ACL_AUTH_METHODS)):
@@ -96,19 +98,19 @@ class AuthMethods(Kind[Method, Method]):
         return found
 
     def wanted(self, declared: Declared[Method], present: Method | None) -> Method:
-        """The block is the whole method. Only the hidden query of ``jwks_url`` stays."""
+        """Return the declared method. Only the hidden query of ``jwks_url`` stays."""
         settings = declared.value.settings
         if settings.config.jwks_url.endswith(_HIDDEN_QUERY):
             url = present.settings.config.jwks_url if present else ""
             if _without_query(url) != settings.config.jwks_url:
                 declared.block.fault(
-                    "config", f"jwks_url has {REDACTED}, but the cluster has another URL", "give all of it"
+                    "config", f"jwks_url has {REDACTED}, but the cluster has another URL", "give the whole URL"
                 )
             settings = replace(settings, config=replace(settings.config, jwks_url=url))
         return Method(settings, _plain(declared.value.rules))
 
     def shown(self, value: Method) -> Table:
-        """The query of ``jwks_url`` may be a secret."""
+        """Hide the query of ``jwks_url``, which may be a secret."""
         settings = value.settings
         config = asdict(replace(settings.config, jwks_url=_without_query(settings.config.jwks_url)))
         config |= {key: short_duration(config[key] / _SECOND) for key in _LEEWAYS if config[key]}
@@ -177,11 +179,19 @@ def _read_config(method: Block) -> JWTConfig:
         jwt_validation_pub_keys=fields.texts("jwt_validation_pub_keys"),
         machine_claim=block.text("machine_claim") or UNSET,
     )
-    config = replace(config, **{key: round(fields.duration(key, 0) * _SECOND) for key in _LEEWAYS})
+    config = replace(config, **{key: _read_leeway(block, key) for key in _LEEWAYS})
     block.finish()
     with block.checking():
         return checked_config(config)
     return config
+
+
+def _read_leeway(config: Block, key: str) -> int:
+    """Return nanoseconds. A plain number counts them, too, as in the API."""
+    value = config.fields.raw(key)
+    if isinstance(value, int | float) and 0 < value < _SECOND // 1000:
+        config.fault(key, f"{value} would count nanoseconds", f'write a duration, such as "{value}s"')
+    return round(config.fields.duration(key, 0) * _SECOND)
 
 
 def _read_mappings(config: Block, key: str) -> dict[str, str]:
@@ -222,7 +232,7 @@ def _sorted(rules: Iterable[BindingRule]) -> tuple[BindingRule, ...]:
 
 
 def _plain(rules: Iterable[BindingRule]) -> tuple[BindingRule, ...]:
-    """Return rules without all that tells equal ones apart."""
+    """Return the rules without their IDs and indexes, so that equal rules compare equal."""
     return _sorted(BindingRule("", rule.description, "", rule.selector.strip(), rule.bind_name) for rule in rules)
 
 
@@ -254,7 +264,8 @@ def _meanings(method: Method | None) -> set[tuple[str, str]]:
 def _change_warnings(name: str, before: Method | None, after: Method) -> Iterator[str]:
     if before is None:
         return
-    old, new = (method.settings.config.jwks_url for method in (before, after))
+    old = before.settings.config.jwks_url
+    new = after.settings.config.jwks_url
     if old != new and _without_query(old) == _without_query(new):
         yield f"the query of jwks_url of {name} changes; the plan hides it, because it may be a secret"
     if _meanings(before) - _meanings(after):
@@ -289,6 +300,18 @@ def _plan_deletion(plan: Plan, name: str, title: str) -> None:
 
 
 # Requests -------------------------------------------------------------------------------------------------------------
+
+
+def _body(name: str, method: AuthMethod) -> AuthMethodChange:
+    return {
+        "Name": name,
+        "Type": JWT,
+        "DisplayName": method.display_name,
+        "Description": method.description,
+        "MaxTokenTTL": short_duration(method.token_lifetime),
+        "TokenLocality": method.locality,
+        "Config": to_builtins(method.config),
+    }
 
 
 def _stored_method(answer: AuthMethodAnswer | None) -> Stored[AuthMethod]:
@@ -337,15 +360,7 @@ class _Writer:
         if isinstance(step, RuleEdit):
             self._edit_rule(step)
             return []
-        body: AuthMethodChange = {
-            "Name": self._name,
-            "Type": JWT,
-            "DisplayName": step.display_name,
-            "Description": step.description,
-            "MaxTokenTTL": short_duration(step.token_lifetime),
-            "TokenLocality": step.locality,
-            "Config": to_builtins(step.config),
-        }
+        body = _body(self._name, step)
         answer = self._cluster.send(routes.PUT_ACL_AUTH_METHOD, body, {"check": "", **self._guard.condition()})
         self._guard.seen = _stored_method(answer)
         notes = notes_of(answer.get("Warnings"), answer.get("WarningCodes"))
@@ -369,7 +384,7 @@ class _Writer:
         if rule_id:
             self._cluster.send(routes.PUT_ACL_BINDING_RULE_BY_ID.of(rule_id), body, guard.condition())
         else:
-            self._cluster.send(routes.PUT_ACL_BINDING_RULE, body)
+            self._cluster.send(routes.PUT_ACL_BINDING_RULE, body, self._guard.condition())
 
     def _read_rule(self, rule_id: str) -> Stored[BindingRule]:
         answer = self._cluster.read_if_there(routes.GET_ACL_BINDING_RULE_BY_ID.of(rule_id))

@@ -2,14 +2,23 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from caserver.common.settings.document import Document, KeyPath
-from caserver.common.text.fields import Fault, FaultyConfig, Fields
+from caserver.common.text.fields import Fault, FaultyConfig, Fields, fold
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidRequest
+
+# The readers of these keys never show their values, and drop a private key that shares a file with a certificate.
+_TAKE_PEM = frozenset(map(fold, ("ca_cert", "jwks_ca_cert", "jwt_validation_pub_keys", "private_key", "root_cert")))
+
+
+def _has_private_key(value: object) -> bool:
+    texts = value if isinstance(value, list) else [value]
+    return any(isinstance(text, str) and "PRIVATE KEY-----" in text for text in texts)
 
 
 @dataclass
@@ -32,11 +41,14 @@ class Block:
     """One table of a file. Read its keys with ``fields``, then call ``finish``."""
 
     def __init__(self, source: Document, path: KeyPath, values: Mapping[str, object], faults: Faults) -> None:
-        self.values = values
-        self.fields = Fields(values)
         self._source = source
         self._path = path
         self._faults = faults
+        misplaced = [key for key, value in values.items() if fold(key) not in _TAKE_PEM and _has_private_key(value)]
+        for key in misplaced:  # any other message, and the plan, could show the value
+            self._fault((*path, key), "has a private key", "remove it from the file")
+        self.values = {key: value for key, value in values.items() if key not in misplaced}
+        self.fields = Fields(self.values)
 
     @property
     def origin(self) -> str:
@@ -62,6 +74,15 @@ class Block:
         with self.checking(key):
             check(text)
         return text
+
+    def require_size(self, body: object, limit: int) -> None:
+        """Note a fault if the request for this block would have more bytes than the servers accept."""
+        if (size := len(json.dumps(body))) > limit:
+            self.fault("", f"needs a request of {size} bytes, but the limit is {limit}", "shorten it")
+
+    def repeats(self, first: Block) -> None:
+        """Note that an earlier block declares the same object."""
+        self.fault("", f"given twice (first at {first.origin})", "keep one of them")
 
     def repeated(self, key: str) -> list[Block]:
         """Return the blocks of a key, which has one table or a list of them."""
@@ -100,7 +121,7 @@ class Block:
     @staticmethod
     def _only(blocks: list[Block]) -> Block | None:
         for block in blocks[1:]:
-            block.fault("", f"given twice (first at {blocks[0].origin})", "keep one of them")
+            block.repeats(blocks[0])
         return blocks[0] if blocks else None
 
     def _fault(self, path: KeyPath, problem: str, remedy: str) -> None:

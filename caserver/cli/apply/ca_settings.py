@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, cast
@@ -12,13 +14,17 @@ from caserver.cli.apply.hcl import Table
 from caserver.cli.apply.plan import Change, Declarations, Declared, Difference, Kind, Plan, Write, refused_at
 from caserver.cli.ca.connect_ca import FORCE
 from caserver.cli.calls import routes
+from caserver.common.former_sentences.notes import notes_of
+from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import REDACTED, Fields, fold, short_duration, with_go_durations
 from caserver.common.text.setting import defaults_of
-from caserver.server.ca_settings.config_reader import SHARED_KEYS, SHARED_SETTINGS, ConfigReader
+from caserver.server.ca_settings.config_reader import SHARED_SETTINGS, ConfigReader
 from caserver.server.ca_settings.configuration import OWN_ROOT_KEYS, known_keys, snake_case
 from caserver.server.config.former_keys import without_sources
 from caserver.server.operations.ca import Effect
+from caserver.server.providers.known_keys import VAULT_SETTINGS
 from caserver.server.providers.registry import config_formats
+from caserver.server.providers.vault import config_keys as vault_keys
 from caserver.server.state.stored.model import Effective
 
 if TYPE_CHECKING:
@@ -31,6 +37,12 @@ _DEFAULTS = {
     key: short_duration(value) if isinstance(value, float) else value
     for key, value in defaults_of(SHARED_SETTINGS).items()
 } | {"LeafDNSNames": [], "LeafCommonName": ""}
+_LOGINS = ("Token", "TokenFile", "AuthMethod")  # at Vault; one replaces the others
+_VAULT_DEFAULTS = {
+    setting.key: "" if setting.default is None else setting.default
+    for setting in VAULT_SETTINGS
+    if setting.key not in _LOGINS
+}
 # A setting whose valid values depend on another one. If a file omits that one, only the cluster can judge.
 _DEPENDS_ON = {
     "IntermediateCertTTL": "LeafCertTTL",
@@ -65,7 +77,9 @@ class CASettings(Kind[Table, Table]):
         given = _without_secrets(without_sources(configuration["Config"]))
         settings = {spellings.get(fold(key), key): value for key, value in given.items()}
         kept = {key: value for key, value in settings.items() if key not in OWN_ROOT_KEYS}
-        return {"": Stored({_PROVIDER: configuration["Provider"], **_DEFAULTS, **kept}, configuration["ModifyIndex"])}
+        provider = configuration["Provider"]
+        defaults = _DEFAULTS | (_VAULT_DEFAULTS if provider == "vault" else {})
+        return {"": Stored({_PROVIDER: provider, **defaults, **kept}, configuration["ModifyIndex"])}
 
     def wanted(self, declared: Declared[Table], present: Table | None) -> Table:
         """Keep the settings that the block omits."""
@@ -85,6 +99,8 @@ class CASettings(Kind[Table, Table]):
             problem = f"the cluster has the provider {present[_PROVIDER]}, so this needs a new root"
             declared.block.fault(_PROVIDER, problem, _NO_ROOT)
             return
+        if any(changed.get(key) for key in _LOGINS):
+            changed = {key: None for key in _LOGINS if key not in declared.value} | changed
         patch: ConfigurationPatch = {"Config": changed}
         query = {"cas": str(difference.stored.version), **plan.cluster.consent}
         with refused_at(declared.block):
@@ -93,6 +109,10 @@ class CASettings(Kind[Table, Table]):
                 declared.block.fault("", fault)
             if answer["Effect"] == Effect.ROTATE:
                 declared.block.fault("", f"needs a new root, because {answer['Reason']}", _NO_ROOT)
+            if NoteCode.ROTATION_BECOMES_DUE in (
+                note.code for note in notes_of(answer["Effects"], answer.get("EffectCodes"))
+            ):
+                declared.block.fault("", "needs a new root, because the root is older than rotation_period", _NO_ROOT)
             if changes := [change for change in answer["Changes"] if change["Key"] != FORCE]:
                 plan.writes.append(Write(self._change(changes), partial(_write, plan.cluster, patch, query)))
                 plan.warnings += answer["Warnings"]
@@ -101,8 +121,11 @@ class CASettings(Kind[Table, Table]):
                 plan.effects.append(f"The root stays; its intermediate is renewed: {answer['Reason']}.")
 
     def _change(self, changes: Sequence[SettingChange]) -> Change:
-        before = {change["Key"]: change["From"] for change in changes}
-        after = {change["Key"]: "<replaced>" if change["To"] == change["From"] else change["To"] for change in changes}
+        before = {change["Key"]: _typed(change["From"]) for change in changes}
+        after = {
+            change["Key"]: "<replaced>" if change["To"] == change["From"] else _typed(change["To"])
+            for change in changes
+        }
         return Change(self.key, "", self.shown(before), self.shown(after))
 
 
@@ -110,18 +133,19 @@ def _write(cluster: Cluster, patch: ConfigurationPatch, query: Mapping[str, str]
     cluster.send(routes.PATCH_CA_CONFIGURATION, patch, query)
 
 
-def _reader(settings: Table) -> ConfigReader:
-    return ConfigReader(Fields({key: value for key, value in settings.items() if key in SHARED_KEYS}), "")
+def _typed(text: str) -> object:
+    """Return a value of the leader's plan as a file would have it."""
+    return json.loads(text) if re.fullmatch(r"true|false|0|[1-9][0-9]{0,17}", text) else text
 
 
 def _check(block: Block, settings: Table) -> None:
-    """Note the faults of the settings that all providers share."""
-    reader = _reader(settings)
-    reader.check(reader.decode(lambda _: None))
+    """Note the faults of the settings that all providers share, and wrong types of the others."""
+    reader = ConfigReader(Fields(settings), "")
+    reader.check(reader.decode(vault_keys.read))
     for fault in reader.faults():
-        key = fault.field
+        key, _, inner = fault.field.partition(".")
         if key in settings and (_DEPENDS_ON.get(key, key) in settings or not reader.decoded(key)):
-            block.fault(key, fault.problem, fault.remedy)
+            block.fault(key, f"{inner}: {fault.problem}" if inner else fault.problem, fault.remedy)
 
 
 def _without_secrets(config: Table) -> Table:
@@ -135,4 +159,4 @@ def _without_secrets(config: Table) -> Table:
 def effective(present: Table, declarations: Declarations) -> Effective:
     """Return the settings in force after the block ``ca``, if there is one."""
     declared = declarations.get(CASettings.key, {}).get("")
-    return _reader({**present, **(declared.value if declared else {})}).decode(lambda _: None)
+    return ConfigReader(Fields({**present, **(declared.value if declared else {})}), "").decode(lambda _: None)

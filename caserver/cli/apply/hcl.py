@@ -43,8 +43,11 @@ def statements(table: Table) -> Iterator[str]:
 def _value(value: object) -> list[str]:
     if isinstance(value, Mapping):
         return ["{", *_indented(statements(value)), "}"]
+    if isinstance(value, str):
+        return [hcl_string(value)]
     if not isinstance(value, list | tuple):
-        return [hcl_string(value) if isinstance(value, str) else json.dumps(value)]
+        text = json.dumps(value)
+        return [hcl_string(text) if parse_hcl("", f"number = {text}").faults else text]  # such as 1e+300
     items = [_value(item) for item in value]
     line = ", ".join(item[0] for item in items)
     if len(line) <= _WIDTH and all(len(item) == 1 for item in items):
@@ -55,6 +58,8 @@ def _value(value: object) -> list[str]:
 def _heredoc(value: object) -> list[str]:
     """Return a text of whole lines as a heredoc; nothing if that would change the text, or hide a character."""
     if not (isinstance(value, str) and value.endswith("\n") and re.sub("[\n\t]", "", value).isprintable()):
+        return []
+    if "\ufffd" in value:  # the reader of files takes it for a wrong encoding
         return []
     text = f"<<-EOF\n{textwrap.indent(value, _INDENT)}EOF"
     return text.split("\n") if parse_hcl("", f"text = {text}").values == {"text": value} else []

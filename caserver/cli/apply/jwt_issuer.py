@@ -82,7 +82,8 @@ def _read(cluster: Cluster) -> Stored[JWTSettings]:
     answer = cluster.read(routes.GET_CA_JWT_ISSUER)
     if not answer["Enabled"]:
         return Stored()
-    ttl, period = (int(go_duration(text)) for text in (answer["TTL"], answer["RotationPeriod"]))
+    ttl = int(go_duration(answer["TTL"]))
+    period = int(go_duration(answer["RotationPeriod"]))
     return Stored(JWTSettings(answer["URL"], ttl, answer["Algorithm"], period), answer.get("Checksum", 0))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import cast
 
 from caserver.cli.apply import hcl
@@ -16,7 +17,7 @@ from caserver.cli.apply.plan import Declared, Difference, Kind, OfAnyKind, Plan
 from caserver.cli.apply.policies import Policies
 from caserver.cli.apply.services import Services
 from caserver.cli.calls.api import CallFailed
-from caserver.common.settings.document import Document, read_declarations
+from caserver.common.settings.document import SUFFIXES, Document, read_declarations
 from caserver.common.settings.sources import Keys, Settings, files_in
 from caserver.common.text.fields import Fault, fold
 from caserver.errors import ErrorCode
@@ -112,13 +113,14 @@ def declares_mesh(paths: Sequence[str], *, unless: Collection[str]) -> bool:
 def _is_of_consul(key: str, value: object) -> bool:
     """Return whether a block registers a service with Consul's agent. A server ignores it, and it has no label."""
     tables = value if isinstance(value, list) else [value]
-    return key == Services.key and any(
-        isinstance(table, dict) and isinstance(table.get("name"), str) for table in tables
-    )
+    members = (member for table in tables if isinstance(table, dict) for member in table.values())
+    return key == Services.key and not all(isinstance(member, dict | list) for member in members)
 
 
 def _documents(paths: Sequence[str], listing: Settings) -> list[Document]:
-    files = dict.fromkeys(files_in(paths, listing))
+    """A directory also stands for its broken links, so that -prune does not delete the objects of their files."""
+    links = (link for path in paths for link in sorted(Path(path).glob("[!.]*")) if link.suffix in SUFFIXES)
+    files = dict.fromkeys((*files_in(paths, listing), *(link for link in links if not link.exists())))
     return [read_declarations(path, listed=[hcl.REPEATED], limit=_FILE_MAX) for path in files]
 
 
@@ -131,7 +133,7 @@ def _read_file(mesh: Mesh, top: Block) -> bool:
             declared = Declared(name, kind.read(name, block), block)
             first = known.setdefault(kind.identity(name), declared)
             if first is not declared:
-                block.fault("", f"given twice (first at {first.block.origin})", "keep one of them")
+                block.repeats(first.block)
     for key, command in _NEVER.items():
         if top.fields.spelling(key):
             top.fault(key, "cannot be declared, because a repeated run would undo a revocation", f"use `{command}`")

@@ -34,7 +34,7 @@ Declarations = Mapping[str, Mapping[str, Declared[OfAnyKind]]]  # by kind, and b
 
 @dataclass(frozen=True)
 class Difference(Generic[DeclaredT, ValueT]):
-    """An object that the cluster has otherwise than the files."""
+    """An object that differs between the cluster and the files."""
 
     name: str
     stored: Stored[ValueT]
@@ -150,8 +150,8 @@ class Kind(ABC, Generic[DeclaredT, ValueT]):
 
     def change(self, difference: Difference[DeclaredT, ValueT]) -> Change:
         """Return a difference as a plan shows it."""
-        values = (difference.stored.value, difference.wanted)
-        before, after = (None if value is None else self.shown(value) for value in values)
+        before = None if difference.stored.value is None else self.shown(difference.stored.value)
+        after = None if difference.wanted is None else self.shown(difference.wanted)
         return Change(self.key, difference.name, before, after)
 
 

@@ -14,6 +14,7 @@ from caserver.cli.apply.plan import Declared, Difference, Kind, Plan, Write, wit
 from caserver.cli.apply.token_access import Policy, TokenAccess
 from caserver.cli.calls import routes
 from caserver.server.acl.policy_text import parse_rules
+from caserver.server.api.route import LARGE_BODY_MAX
 from caserver.server.authority.access.tokens import check_description, check_policy_name
 from caserver.server.state.stored.acl import MANAGEMENT_ID, MANAGEMENT_NAME
 
@@ -30,7 +31,7 @@ class Policies(Kind[Policy, Policy]):
     key = "policy"
 
     def read(self, name: str, block: Block) -> Policy:
-        """The indentation of the rules and the spaces at the ends of their lines do not count."""
+        """Read the rules without their indentation, and without spaces at the ends of lines."""
         with block.checking():
             check_policy_name(name)
         description = block.text("description", check_description)
@@ -41,20 +42,22 @@ class Policies(Kind[Policy, Policy]):
             block.fault("rules", "is missing", 'for a policy without permissions, write rules = ""')
         datacenters = block.fields.texts("datacenters")
         block.finish()
-        return Policy(description, rules, tuple(sorted(set(datacenters))))
+        policy = Policy(description, rules, tuple(sorted(set(datacenters))))
+        block.require_size(_body(name, policy), LARGE_BODY_MAX)
+        return policy
 
     def warnings_alone(self, declarations: Mapping[str, Mapping[str, Declared[Policy]]]) -> list[str]:
-        """This is no fault, because a cluster may have renamed its built-in policy."""
+        """Warn of the name of the built-in policy. It is no fault, because a cluster may have renamed that policy."""
         declared = declarations[self.key].get(MANAGEMENT_NAME)
         return [f"{declared.block.origin}: {MANAGEMENT_NAME} {_BUILT_IN}"] if declared else []
 
     def stored(self, cluster: Cluster) -> dict[str, Stored[Policy]]:
-        """The list has no rules, so each policy needs a request."""
+        """Read each policy by itself, because the list has no rules."""
         listed = cluster.read(routes.GET_ACL_POLICIES)
         return {policy["Name"]: _read(cluster, policy["ID"]) for policy in listed if policy["ID"] != MANAGEMENT_ID}
 
     def wanted(self, declared: Declared[Policy], _present: Policy | None) -> Policy:
-        """The block is the whole policy."""
+        """Return the declared policy: the block is all of it."""
         return declared.value
 
     def shown(self, value: Policy) -> Table:
@@ -100,6 +103,15 @@ def _read(cluster: Cluster, policy_id: str) -> Stored[Policy]:
     return Stored(policy, answer["ModifyIndex"], policy_id)
 
 
+def _body(name: str, policy: Policy) -> PolicyChange:
+    return {
+        "Name": name,
+        "Description": policy.description,
+        "Rules": policy.rules,
+        "Datacenters": list(policy.datacenters),
+    }
+
+
 def _write(cluster: Cluster, difference: _Difference) -> None:
     """A new policy needs no condition, because the leader refuses a second one with its name."""
     policy_id = difference.stored.id
@@ -107,12 +119,7 @@ def _write(cluster: Cluster, difference: _Difference) -> None:
     if (policy := difference.wanted) is None:
         cluster.send(routes.DELETE_ACL_POLICY_BY_ID.of(policy_id), query=guard.condition())
         return
-    body: PolicyChange = {
-        "Name": difference.name,
-        "Description": policy.description,
-        "Rules": policy.rules,
-        "Datacenters": list(policy.datacenters),
-    }
+    body = _body(difference.name, policy)
     if policy_id:
         cluster.send(routes.PUT_ACL_POLICY_BY_ID.of(policy_id), body, guard.condition())
     else:

@@ -43,7 +43,8 @@ def counts(plan: Plan, create: str, update: str, delete: str) -> str:
 
 def _change_lines(change: Change) -> Iterator[str]:
     yield paint(f"{_SIGNS[change.action]} {change.title}", Colour.STRONG)
-    old, new = (list(hcl.statements(table or {})) for table in (change.before, change.after))
+    old = list(hcl.statements(change.before or {}))
+    new = list(hcl.statements(change.after or {}))
     for number, group in enumerate(SequenceMatcher(None, old, new).get_grouped_opcodes(_CONTEXT)):
         if number:
             yield "      ..."

@@ -19,7 +19,7 @@ from caserver.common.text.fields import FaultyConfig
 from caserver.common.text.quoting import first_few
 
 EXIT_DIFFERS = 2
-_AGAIN = "Run the command again. It makes a new plan, and completes the work."
+_AGAIN = "The next run plans the remaining ones anew; to see them first, add -dry-run."
 
 
 def export(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -27,7 +27,7 @@ def export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     content = exported(Cluster(parsed, environ))
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # files are read like this, whatever the locale is
-    say(as_json(content) if parsed.text("format") == "json" else as_hcl(content))
+    say(as_json(content).replace("\ufffd", r"\ufffd") if parsed.text("format") == "json" else as_hcl(content))
 
 
 def apply(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -37,15 +37,15 @@ def apply(parsed: Parsed, environ: Mapping[str, str]) -> int:
     run = _Run(parsed, environ)
     try:
         return run.apply()
-    except CommandFailed as exc:
-        run.error = str(exc)
+    except BaseException as exc:
+        run.error = str(exc) or "The run was interrupted."
         raise
     finally:
         conclude(parsed, run.document())
 
 
 class _Run:
-    """Knows how far it has come."""
+    """One run of ``apply``. It counts its writes, so that the result is true after a failure, too."""
 
     def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
         self.error = ""
@@ -89,7 +89,7 @@ class _Run:
         mesh = read_mesh(self._parsed.arguments)
         if mesh.gaps and self._parsed.switch("prune"):
             remedy = "To delete all objects of a kind, declare the kind with an empty block, such as: policy {}"
-            heading = "Nothing has changed, because -prune would delete what these files may have lost:"
+            heading = "Nothing has changed, because -prune would delete the objects of an emptied or skipped file:"
             raise CommandFailed("\n    ".join([heading, *mesh.gaps]) + f"\n{remedy}")
         return mesh
 
@@ -122,9 +122,13 @@ class _Run:
         except FaultyConfig as exc:
             raise CommandFailed(listed_faults("All changes were made, but the cluster differs again:", exc)) from exc
         except CommandFailed as exc:
-            raise CommandFailed(f"All changes were made, but not verified. {exc.message}\n{_AGAIN}") from exc
+            raise CommandFailed(
+                f"All changes were made, but not verified. {exc.message}\nRun the command again."
+            ) from exc
         if left:
-            raise CommandFailed(f"All changes were made, but somebody else has changed {left} meanwhile.\n{_AGAIN}")
+            raise CommandFailed(
+                f"All changes were made, but somebody else has changed {left} meanwhile.\nTo see it, add -dry-run."
+            )
 
     def _say(self, text: str) -> None:
         if self._parsed.text("format") != "json":

@@ -47,6 +47,8 @@ class Service(NamedTuple):
 
 
 _NO_GRANT = Grant()
+_RIVALS = (NoteCode.NAME_SHARED, NoteCode.NAME_STILL_IN_USE)
+_SHARE = "remove the name there, and wait until those leaves have expired; or set shared = true if each may pose as the other"
 _Difference = Difference[Service, Grant]
 
 
@@ -85,18 +87,18 @@ class Services(Kind[Service, Grant]):
             declared[SERVICES_MAX].block.fault("", f"is one more than {SERVICES_MAX} services", "use leaf_dns_names")
 
     def warnings_alone(self, declarations: Declarations) -> Iterator[str]:
-        """These are no faults, because a grant stays when the settings of the CA change."""
+        """Warn of grants against the settings of the CA. They are no faults, because a grant outlasts a change of settings."""
         settings = effective({"LeafCertTTL": "8760h"}, declarations)
         for service in declarations[self.key].values():
             for key, problem in _conflicts(service.name, _NO_GRANT, service.value.grant, settings):
                 yield f"{service.block.origin}: {key}: {problem}; a cluster that lacks this grant refuses it"
 
     def stored(self, cluster: Cluster) -> dict[str, Stored[Grant]]:
-        """One request reads all grants."""
+        """Read all grants with one request."""
         return {grant["Service"]: _stored(grant) for grant in cluster.read(routes.GET_CA_SERVICES)["Services"]}
 
     def wanted(self, declared: Declared[Service], _present: Grant | None) -> Grant | None:
-        """The block is the whole grant."""
+        """Return the declared grant: the block is all of it."""
         return None if declared.value.grant == _NO_GRANT else declared.value.grant
 
     def shown(self, value: Grant) -> Table:
@@ -120,7 +122,7 @@ class Services(Kind[Service, Grant]):
         """Delete first, and free each name that moves to another service before that one takes it."""
         edits = [_Edit(plan.cluster, difference) for difference in differences]
         moving = {name for edit in edits for name in edit.lost} & {name for edit in edits for name in edit.gained}
-        _ask_leader(plan, edits, moving)
+        _ask_leader(plan, edits)
         count = len(stored) + sum(bool(edit.after != _NO_GRANT) - bool(edit.before != _NO_GRANT) for edit in edits)
         if count > SERVICES_MAX:
             plan.refusals.append((self.key, f"{count} services would have a grant; the limit is {SERVICES_MAX}"))
@@ -188,8 +190,12 @@ class _Edit:
         return body
 
     def planned(self, grant: Grant) -> tuple[list[Note], list[Note]]:
-        """Return the effects and the warnings of a change to ``grant``; CallFailed if the leader would refuse it."""
-        answer = self._cluster.send(self._route, self._body(grant), {"plan": "true", **self._cluster.consent})
+        """Return the effects and the warnings of a change to ``grant``; CallFailed if the leader would refuse it.
+
+        The request shares the new names. So the warnings name all other owners, also those that lose a name in this run.
+        """
+        body: GrantChange = {**self._body(grant), "Shared": True}
+        answer = self._cluster.send(self._route, body, {"plan": "true", **self._cluster.consent})
         effects = notes_of(answer["Effects"], answer.get("EffectCodes"))
         return effects, notes_of(answer["Warnings"], answer.get("WarningCodes"))
 
@@ -199,39 +205,47 @@ class _Edit:
         self._guard.seen = _stored(answer["Grant"])
 
 
-def _ask_leader(plan: Plan, edits: Sequence[_Edit], moving: Collection[str]) -> None:
-    """Let the leader plan each change, apart from the parts that need an earlier write of this plan."""
+def _ask_leader(plan: Plan, edits: Sequence[_Edit]) -> None:
+    """Let the leader plan each change, and note what it would refuse at the time of the write."""
     present = CASettings().stored(plan.cluster)[""].value or {}
     longest = effective(present, {}).leaf_ttl
     settings = effective(present, plan.declarations)
-    in_use: dict[str, str] = {}  # a moving name -> the service whose valid leaves have it
-    without_leaves = []
+    answers: dict[_Edit, list[Note]] = {}
     for edit in edits:
         if edit.block and (conflicts := list(_conflicts(edit.service, edit.before, edit.after, settings))):
             for key, problem in conflicts:
                 edit.block.fault(key, problem)
             continue
-        ttl = edit.before.ttl if edit.after.ttl > longest else edit.after.ttl
-        names = edit.after.names - {name for name in edit.gained if name in moving and not edit.shared}
+        ttl = edit.before.ttl if edit.after.ttl > longest else edit.after.ttl  # this run raises LeafCertTTL first
         with refused_at(edit.block):
-            effects, warnings = edit.planned(edit.after._replace(names=names, ttl=ttl))
+            effects, answers[edit] = edit.planned(edit.after._replace(ttl=ttl))
             plan.effects += (effect for effect in effects if effect.code is not NoteCode.NOTHING_CHANGES)
-            plan.warnings += (warning for warning in warnings if warning.code is not NoteCode.NO_LIVE_LEAF)
-            if all(warning.code is not NoteCode.NO_LIVE_LEAF for warning in warnings):
-                in_use |= dict.fromkeys(edit.lost, edit.service)
-            elif edit.after != _NO_GRANT:
-                without_leaves.append(edit.service)
-    _refuse_names_in_use(edits, in_use)
-    if without_leaves:
-        plan.warnings.append(f"these services have no live leaf; check their names: {first_few(without_leaves)}")
+    _judge_warnings(plan, answers)
 
 
-def _refuse_names_in_use(edits: Sequence[_Edit], in_use: Mapping[str, str]) -> None:
-    """The leader would refuse these names only after the former owner has lost them."""
-    for edit in edits:
-        for name in sorted(edit.gained & in_use.keys()):
-            if edit.block and not edit.shared:
-                remedy = (
-                    "set shared = true if each may pose as the other, or add the name when those leaves have expired"
-                )
-                edit.block.fault("", f"valid leaves of the service {in_use[name]} have {name}", remedy)
+def _judge_warnings(plan: Plan, answers: Mapping[_Edit, Sequence[Note]]) -> None:
+    """Another owner of a new name is a fault, unless the block shares the name, or that owner lets go of it."""
+    without_leaves = [edit for edit, notes in answers.items() if NoteCode.NO_LIVE_LEAF in (note.code for note in notes)]
+    released = {(name, f"the service {edit.service}") for edit in without_leaves for name in edit.lost}
+    for edit, notes in answers.items():
+        for note in notes:
+            if note.code is NoteCode.NO_LIVE_LEAF or _is_released(note, released):
+                continue
+            if note.code in _RIVALS and edit.block and not edit.shared:
+                edit.block.fault("", _rivalry(note), _SHARE)
+            else:
+                plan.warnings.append(note)
+    if services := [edit.service for edit in without_leaves if edit.after != _NO_GRANT]:
+        plan.warnings.append(f"these services have no live leaf; check their names: {first_few(services)}")
+
+
+def _is_released(note: Note, released: Collection[tuple[str, str]]) -> bool:
+    if note.code is not NoteCode.NAME_SHARED:
+        return False
+    return all((note.value("name"), owner) in released for owner in note.names("owners"))
+
+
+def _rivalry(note: Note) -> str:
+    if note.code is NoteCode.NAME_SHARED:
+        return f"{note.value('name')} belongs to {', '.join(note.names('owners'))}"
+    return note

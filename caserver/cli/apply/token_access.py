@@ -5,24 +5,26 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
+from http import HTTPStatus
 from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.cli.apply.cluster import Cluster
 from caserver.cli.apply.plan import Access
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import CallFailed
+from caserver.cli.calls.retries import status_of
 from caserver.cli.printers.lists import SHORT_ID
 from caserver.errors import ErrorCode, InvalidRequest
 from caserver.server.acl.gate import grants_of_identity
-from caserver.server.acl.permissions import MANAGEMENT_RULES, Resource, Rules
+from caserver.server.acl.permissions import MANAGEMENT_RULES, Permission, Resource, Rules, authorize
 from caserver.server.acl.policy_text import parse_rules
-from caserver.server.state.stored.acl import ANONYMOUS_ID, DENY, MANAGEMENT_ID, READ, WRITE, Grant, ServiceIdentity
+from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID, READ, WRITE, Grant, ServiceIdentity
 
 if TYPE_CHECKING:
     from caserver.common.answers.acl import TokenAnswer
 
-_NO_RULE = "no rule"  # the default policy decides
-_ORDER = (DENY, _NO_RULE, READ, WRITE)
+_NONE = "none"
+_ORDER = (_NONE, READ, WRITE)
 _FOR_APPLY = (Resource.ACL, Resource.OPERATOR)
 
 
@@ -34,11 +36,11 @@ class Policy(NamedTuple):
     datacenters: tuple[str, ...] = ()
 
 
-Policies = Mapping[str, Policy | None]  # by ID; None: deleted
+ByID = Mapping[str, Policy | None]  # None: deleted
 
 
 class _Shift(NamedTuple):
-    """Another access to one resource."""
+    """A change of a token's access to one resource."""
 
     resource: str  # such as service(web*)
     before: str
@@ -52,7 +54,7 @@ class _Shift(NamedTuple):
 class TokenAccess:
     """Compares the permissions of tokens before and after some edits of policies."""
 
-    def __init__(self, cluster: Cluster, policies: Policies) -> None:
+    def __init__(self, cluster: Cluster, policies: ByID) -> None:
         self._cluster = cluster
         self._policies = {**policies, MANAGEMENT_ID: Policy("", MANAGEMENT_RULES)}
 
@@ -60,16 +62,24 @@ class TokenAccess:
     def _caller(self) -> TokenAnswer:
         return own_token(self._cluster)
 
-    def lost_by_caller(self, edits: Policies) -> str:
+    @cached_property
+    def _default_allow(self) -> bool:
+        """Whether the default policy is allow. If it were, the caller could read it, unless a rule forbids just that."""
+        try:
+            return self._cluster.read(routes.GET_AGENT_SELF)["DebugConfig"].get("ACLDefaultPolicy") == "allow"
+        except CallFailed as exc:
+            if status_of(exc) != HTTPStatus.FORBIDDEN:
+                raise
+            return False
+
+    def lost_by_caller(self, edits: ByID) -> str:
         """Return the permissions that ``apply`` needs, and that the caller loses; empty if there are none."""
         shifts = self._shifts(self._caller, edits)
         return " and ".join(
-            f'{shift.resource} = "{WRITE if shift.before == _NO_RULE else shift.before}"'
-            for shift in shifts
-            if shift.is_loss and shift.resource in _FOR_APPLY
+            f'{shift.resource} = "{shift.before}"' for shift in shifts if shift.is_loss and shift.resource in _FOR_APPLY
         )
 
-    def changes(self, edits: Policies) -> Iterator[Access]:
+    def changes(self, edits: ByID) -> Iterator[Access]:
         """Yield what each token of the edited policies gains and loses."""
         lists = (self._cluster.read(routes.GET_ACL_TOKENS, {"policy": policy_id}) for policy_id in edits)
         for token in {token["AccessorID"]: token for tokens in lists for token in tokens}.values():
@@ -77,17 +87,24 @@ class TokenAccess:
                 what = f"access to {shift.resource}: {shift.before} -> {shift.after}"
                 yield Access(_title(token), "loses" if shift.is_loss else "gains", what)
 
-    def _shifts(self, token: TokenAnswer, edits: Policies) -> Iterator[_Shift]:
+    def _shifts(self, token: TokenAnswer, edits: ByID) -> Iterator[_Shift]:
         old = self._grants(token, {})
         new = self._grants(token, edits)
-        both = Rules.of(old), Rules.of(new)
+        old_rules = Rules.of(old)
+        new_rules = Rules.of(new)
         for resource, name, is_prefix in sorted({(rule.resource, rule.name, rule.prefix) for rule in old | new}):
             sample = name + "\0" * is_prefix  # a name that no more specific rule has
-            before, after = (rules.access(resource, sample) or _NO_RULE for rules in both)
+            before = self._access(old_rules, resource, sample)
+            after = self._access(new_rules, resource, sample)
             if before != after:
                 yield _Shift(resource + (f"({name}{'*' * is_prefix})" if sample else ""), before, after)
 
-    def _grants(self, token: TokenAnswer, edits: Policies) -> set[Grant]:
+    def _access(self, rules: Rules, resource: str, name: str) -> str:
+        asked = (Permission(Resource(resource), access, name) for access in (WRITE, READ))
+        allowed = (wanted for wanted in asked if authorize(rules, wanted, default_allow=self._default_allow))
+        return next((permission.access for permission in allowed), _NONE)
+
+    def _grants(self, token: TokenAnswer, edits: ByID) -> set[Grant]:
         found: set[Grant] = set()
         for link in token.get("Policies", ()):
             policy = edits.get(link["ID"], self._policies.get(link["ID"]))

@@ -38,13 +38,13 @@ def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     """Check the files of any kind, which their keys tell apart; InvalidConfig for faults."""
-    paths = [*parsed.texts("config-file"), *parsed.arguments]
-    again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
-    if declares_mesh(again, unless=_OF_SERVERS | _OF_WORKLOADS):
-        return read_mesh(paths).warnings_alone()
     try:
         config = load(parsed, environ, parsed.arguments, check_expiry=True)
     except InvalidConfig:
+        paths = [*parsed.texts("config-file"), *parsed.arguments]
+        again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
+        if declares_mesh(again, unless=_OF_SERVERS | _OF_WORKLOADS):
+            return read_mesh(paths).warnings_alone()
         keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
         if keys & _OF_SERVERS or not keys & _OF_WORKLOADS:
             raise

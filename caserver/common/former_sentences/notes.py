@@ -62,6 +62,9 @@ _SENTENCES = (
     (NoteCode.PARTNERS_CONFIRM, r"a partner accepts the stolen leaves until it has fetched .*"),  # release 0.3.0
     (NoteCode.PARTNERS_DROP_ROOT, rf"{_PARTNERS} drop the old root within a minute after the withdrawal.*"),
     (NoteCode.NO_LIVE_LEAF, r"(?P<services>.+) has no live leaf; if you expected one, check the name"),
+    (NoteCode.NAME_SHARED, r"(?P<name>\S+) is shared with (?P<owners>.+)"),
+    (NoteCode.NAME_STILL_IN_USE, r"leaves of the service (?P<service>.+) may have (?P<name>\S+) until (?P<until>\S+)"),
+    (NoteCode.ROTATION_BECOMES_DUE, r"The root is replaced automatically every \S+, and now because it is older\."),
     (NoteCode.NOTHING_CHANGES, r"Nothing changes\."),
     (NoteCode.REMOVE_FORMER_SECRETS, r"Round 3 .*"),
     (NoteCode.PEER_NOT_CONNECTED, r"(?P<server>\S+) is not connected: .*"),
@@ -76,6 +79,7 @@ def _listed(text: str) -> list[str]:
 
 _READERS: Mapping[str, Callable[[str], NoteValue]] = {  # of the values that are no texts
     "methods": _listed,
+    "owners": _listed,
     "partners": _listed,
     "replaces_jwt_keys": bool,
     "seconds": lambda text: int(text) if text else None,

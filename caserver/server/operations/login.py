@@ -74,6 +74,7 @@ class CreateBindingRule(Request[BindingRuleWritten], frozen=True):
     """Create a binding rule."""
 
     rule: BindingRule
+    cas: int | UnsetType = UNSET  # of the auth method; level 5
 
 
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE)

@@ -3,14 +3,21 @@
 import json
 
 import pytest
+import pytest_asyncio
 
-from tests.testkit.api.acl_world import get, made_token, put
+from caserver.common.environment import InlineWorkers
+from caserver.server.internode.releases import Release
+from caserver.server.providers.builtin.factory import BuiltinFactory
+from tests.testkit.api.acl_world import get, guarded, made_token, put
 from tests.testkit.api.granting import cached, grant, host, names, update
 from tests.testkit.api.logging_in import token_of
-from tests.testkit.api.world import running
+from tests.testkit.api.world import START, running
 from tests.testkit.builders import jwts
 from tests.testkit.cli import applying
 from tests.testkit.cli.applying import method, site_of
+from tests.testkit.doubles.external import FakeVault
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.rigs.external_provider import vault
 from tests.testkit.rigs.nodes import operator_root
 
 site = applying.site
@@ -58,8 +65,8 @@ async def test_a_dry_run_shows_an_edit_by_hand_and_apply_puts_it_back(site):
         '    +   operator = "read"\n'
         "      EOF\n\n"
         "Access:\n"
-        f"  {who} loses access to acl: write -> no rule\n"
-        f"  {who} gains access to operator: no rule -> read\n\n"
+        f"  {who} loses access to acl: write -> none\n"
+        f"  {who} gains access to operator: none -> read\n\n"
         "Plan: 0 to create, 1 to update, 0 to delete.\n"
         "This is a dry run: nothing was changed.\n"
     )
@@ -132,6 +139,8 @@ async def test_applying_an_export_changes_nothing_in_an_untidy_cluster(any_site)
     await grant(world, "second", DNSNames=["a.org"], Shared=True)
     await update(world, leaf_cert_ttl=3600 * 10**9, CSRMaxPerSecond="0.5")
     rules = '\r\n\t# \x1b[2J \u202e \U000e0001 \b\r\n\tservice "${x}" { policy = "read" }'
+    await update(world, CSRMaxConcurrent=1, CSRMaxPerSecond=1e300)
+    await put(world, "/v1/acl/policy", {"Name": "broken", "Rules": "# caf\ufffd\n", "Description": "\ufffd"})
     await put(world, "/v1/acl/policy", {"Name": "odd", "Rules": rules, "Description": "a\nEOF\n"})
     await any_site.run("policies", "update", "-id=00000000-0000-0000-0000-000000000001", "-name=root")
     keys = {"keys": [jwts.jwk("ec-256", "k1")]}
@@ -227,11 +236,8 @@ async def test_access_counts_all_policies_of_a_token(site):
         found = json.loads((await site.apply(content, "-dry-run", "-format=json", code=2)).out)
         return [f"{line['Change']} {line['What']}" for line in found["Access"]]
 
-    assert await access(policies(web)) == ["gains access to service(web-admin): deny -> write"]
-    assert await access(policies(web, datacenters="dc2")) == [
-        "loses access to service(web*): write -> no rule",
-        "gains access to service(web-admin): deny -> no rule",
-    ]
+    assert await access(policies(web)) == ["gains access to service(web-admin): none -> write"]
+    assert await access(policies(web, datacenters="dc2")) == ["loses access to service(web*): write -> none"]
 
 
 @pytest.mark.parametrize(
@@ -259,6 +265,76 @@ async def test_a_file_that_the_cluster_would_refuse_changes_nothing(site, conten
     assert text in await site.refused(f'{content}\njwt_issuer {{}}\nservice "first" {{ ttl = "1h" }}')
 
 
+async def test_a_moving_name_that_has_a_third_owner_changes_nothing(any_site):
+    await grant(any_site.world, "a", DNSNames=["x.org"])
+    await grant(any_site.world, "third", DNSNames=["x.org"], Shared=True)
+    content = {"ca": {"leaf_cert_ttl": "5h"}, "service": {"a": {}, "b": {"dns_names": "x.org"}}}
+
+    assert "x.org belongs to the service a, the service third" in await any_site.refused(content)
+    assert "shared" not in (await any_site.apply(content, "-prune")).out
+
+
+async def test_a_name_that_valid_leaves_of_a_former_owner_have_needs_consent(any_site):
+    await grant(any_site.world, "db", DNSNames=["x.org"])
+    await names(any_site.world, "db")
+    assert "no live leaf" not in (await any_site.apply('service "db" { ttl = "1h" }')).out
+
+    assert "leaves of the service db may have x.org until" in await any_site.refused(
+        'service "b" { dns_names = "x.org" }'
+    )
+
+
+async def test_an_automatic_rotation_that_would_be_due_at_once_is_refused(any_site):
+    await any_site.world.clock.advance(2 * 3600)
+    await any_site.apply('ca { leaf_cert_ttl = "1h"\nauto_rotate = false }')
+
+    assert "needs a new root" in await any_site.refused('ca { auto_rotate = true\nrotation_period = "1h" }')
+    assert "+ auto_rotate = true" in (await any_site.apply("ca { auto_rotate = true }")).out
+
+
+async def test_only_a_machine_claim_needs_level_4(tmp_path, capsys):
+    third = {**applying.FORMER_LEADER, "releases": {"n1": Release("0.3.0", 3)}}
+    async with guarded(**third) as world, site_of(world, tmp_path, capsys) as site:
+        assert "needs cluster level 4" in await site.refused({**MESH, "auth_method": {"m": method(MachineClaim="sub")}})
+        await site.apply(MESH)
+
+
+@pytest_asyncio.fixture
+async def vault_site(tmp_path, capsys):
+    clock = ManualClock(START)
+    providers = {
+        "consul": BuiltinFactory(clock, SeededEntropy(5), InlineWorkers()),
+        "vault": FakeVault(clock).factory(),
+    }
+    async with guarded(clock=clock, providers=providers) as world, site_of(world, tmp_path, capsys) as found:
+        assert (
+            await put(world, "/v1/connect/ca/configuration", {"Provider": "vault", "Config": vault()})
+        ).status == 200
+        yield found
+
+
+async def test_an_export_for_vault_has_no_token_and_notices_a_weakened_connection(vault_site):
+    text = (await vault_site.run("export")).out
+    await vault_site.apply(text, "-dry-run")
+    await update(vault_site.world, TLSSkipVerify=True, TLSServerName="thief.example")
+
+    shown = await vault_site.apply(text)
+
+    assert vault()["Token"] not in text + shown.out
+    assert "redacted" not in text
+    assert "- tls_skip_verify = true" in shown.out
+    assert (await vault_site.run("export")).out == text
+
+
+async def test_a_login_at_vault_replaces_the_stored_token(vault_site):
+    login = {"type": "approle", "params": {"role_id": "r", "secret_id": "hunter2"}}
+
+    ended = await vault_site.apply({"ca": {"auth_method": login}}, "-dry-run", code=None)
+
+    assert "beside Token" not in ended.err
+    assert "hunter2" not in ended.out + ended.err
+
+
 async def test_a_longer_lifetime_of_the_ca_and_of_a_service_come_in_one_run(site):
     await site.apply('service "web" { ttl = "100h" }\nca { leaf_cert_ttl = "100h" }')
 
@@ -273,7 +349,7 @@ async def test_names_move_between_services_unless_valid_leaves_have_them(any_sit
     await any_site.apply(owners("web", "db"))
     assert "b.org" in await names(any_site.world, "db")
 
-    assert "service.web: valid leaves of the service db have b.org" in await any_site.refused(owners("db", "web"))
+    assert "service.web: b.org belongs to the service db; remove" in await any_site.refused(owners("db", "web"))
     await any_site.apply(owners("db", "web", shared=True))
     assert "b.org" in await names(any_site.world, "web")
 
@@ -290,6 +366,13 @@ async def test_an_unchanged_file_needs_the_same_requests_for_any_number_of_servi
     assert requests[0] == requests[1]
 
 
+async def test_a_check_of_an_unchanged_file_needs_only_a_token_that_reads(site):
+    content = 'ca { leaf_cert_ttl = "24h" }\nservice "db" { ttl = "1h" }\njwt_issuer {}'
+    await site.apply(content)
+
+    await site.apply(content, "-dry-run", token=(await made_token(site.world, 'operator = "read"'))["SecretID"])
+
+
 async def test_binding_rules_create_names_the_twin(site):
     await site.apply({"auth_method": {"m1": method(("web", "value.subject == a"))}})
     (first,) = site.world.log.state.acl.binding_rules
@@ -300,3 +383,5 @@ async def test_binding_rules_create_names_the_twin(site):
 
     assert not other.err
     assert f"already has a rule with this service and selector: {first}." in twin.err
+    again = {"AuthMethod": "m1", "BindType": "service", "BindName": "web", "Selector": "value.subject == a"}
+    assert "Warnings" not in (await put(site.world, "/v1/acl/binding-rule", again)).text  # as in Consul

@@ -6,6 +6,7 @@ import pytest
 
 from caserver.cli import main
 from tests.testkit.cli.applying import method
+from tests.testkit.keys import key_pem
 
 FAULTY = """\
 ca {
@@ -115,6 +116,13 @@ def test_an_object_in_two_files_names_both(validate):
         ('auth_method "m" {}', "auth_method.m.config: is missing"),
         ('auth_method "m" { config { claim_mappings { sub = 1 } } }', "the name of sub is not a text"),
         ('service "a" { dns_names = [%s] }' % ",".join(f'"n{n}.org"' for n in range(9)), "has 9 names"),  # noqa: UP031
+        ('auth_method "m" { config { not_before_leeway = 30 } }', "30 would count nanoseconds"),
+        ('ca { tls_skip_verify = "maybe" }', "ca.tls_skip_verify: expected bool"),
+        ("ca { auth_method { typo = 1 } }", "ca.auth_method: typo: unknown key"),
+        pytest.param(f'auth_method "m" {{ display_name = "{"x" * 70_000}" }}', "the limit is 65536", id="large method"),
+        pytest.param(
+            f'policy "p" {{ rules = ""\ndatacenters = "{"x" * 600_000}" }}', "limit is 524288", id="large policy"
+        ),
         ('service "a/b" {}', "service.a/b: SPIFFE ID"),
         ('service "a" { "\\u001b" = 1 }', "service.a.\\u001b: unknown key"),
         ('ca { provider = "consul"\naddress = "x" }', "ca.address: unknown key"),
@@ -126,7 +134,7 @@ def test_an_object_in_two_files_names_both(validate):
 def test_a_fault(validate, text, fault):
     faults, _ = validate(mesh_hcl=text)
 
-    assert fault in faults[0]
+    assert fault in "".join(faults)
 
 
 @pytest.mark.parametrize(
@@ -140,6 +148,16 @@ def test_a_fault(validate, text, fault):
 )
 def test_a_setting_is_not_judged_by_the_default_of_an_omitted_one(validate, setting):
     assert validate(mesh_hcl=f"ca {{ {setting} }}") == ([], [])
+
+
+def test_a_private_key_in_a_wrong_place_is_never_shown(validate):
+    key = key_pem("ec-256")
+    content = {"ca": {"leaf_cert_ttl": key}, "auth_method": {"m": method(BoundIssuer=key, BoundAudiences=[key])}}
+
+    faults, _ = validate(mesh_json=content)
+
+    assert sum("has a private key" in fault for fault in faults) == 3
+    assert key.splitlines()[1][:20] not in "".join(faults)
 
 
 def test_the_empty_block_of_an_export_may_stay_beside_new_objects(validate):
@@ -170,5 +188,9 @@ def test_more_services_than_a_cluster_takes_are_refused(validate):
 
 
 def test_the_file_of_a_server_with_a_service_of_consul_is_no_mesh(validate):
-    assert validate(a_hcl='data_dir = "data"', b_hcl='service { name = "web" }')[0] == []
+    assert validate(a_hcl='data_dir = "data"', b_hcl='service "web" { Port = 80 }')[0] == []
     assert main(["validate", "-data-dir=data", "b.hcl"], {}) == 0
+
+
+def test_a_service_of_consul_does_not_hide_the_faults_of_a_server(validate):
+    assert "data_dir" in validate(server_hcl='service { Name = "web" }')[0][0]

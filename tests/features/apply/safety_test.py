@@ -55,7 +55,7 @@ async def test_the_next_run_completes_the_work_after_an_interruption_at_any_writ
         ended = await any_site.apply(AFTER, "-prune", "-format=json", code=None)
         if ended.code == 0:
             break
-        assert "Run the command again" in ended.err
+        assert "The next run plans the remaining ones" in ended.err
         assert json.loads(ended.out)["Changed"] is True
         assert await logs_in(any_site.world, who="a")
         await any_site.apply(AFTER, "-prune")
@@ -131,6 +131,7 @@ async def by_hand(world, kind):
         ("new policy", {"policy": {**BEFORE["policy"], "new": {"rules": MANAGER}}}),
         ("method", {"auth_method": {**BEFORE["auth_method"], "gone": {**method("old"), "description": "file"}}}),
         ("method", {"auth_method": {"m1": method("web")}}),
+        ("method", {"auth_method": {**BEFORE["auth_method"], "gone": method("old", "admin")}}),
         ("new method", {"auth_method": {**BEFORE["auth_method"], "new": {**method(), "description": "file"}}}),
         ("rule", {"auth_method": {**BEFORE["auth_method"], "m1": method()}}),
         (
@@ -208,6 +209,25 @@ async def test_the_callers_permission_can_move_to_another_of_its_policies(site):
 
     both = await pipeline(site, third=MANAGER, fourth=MANAGER)
     assert "takes acl" in await site.refused({"policy": {"third": {"rules": ""}, "fourth": {"rules": ""}}}, token=both)
+
+
+async def test_the_default_policy_decides_what_a_token_without_a_rule_has(site):
+    token = await pipeline(site, ci='acl = "write"')
+    content = {"policy": {"ci": {"rules": 'acl = "write"\noperator = "read"'}}}
+    assert "gains access to operator: none -> read" in (await site.apply(content, "-dry-run", token=token, code=2)).out
+
+    await put(site.world, "/v1/acl/mode", {"Enabled": True, "DefaultPolicy": "allow"})
+
+    assert 'takes operator = "write" away' in await site.refused(content, token=token)
+
+
+async def test_prune_refuses_a_directory_with_a_broken_link(site):
+    site.file("policy {}", "mesh/a.hcl")
+    (site.directory / "mesh/.#a.hcl").symlink_to("lock of an editor")
+    await site.run("apply", str(site.directory / "mesh"), "-prune")
+    (site.directory / "mesh/b.hcl").symlink_to("missing.hcl")
+
+    assert "b.hcl: cannot be read" in (await site.run("apply", str(site.directory / "mesh"), "-prune", code=1)).err
 
 
 async def test_a_caller_without_a_token_is_not_locked_out_either(site):

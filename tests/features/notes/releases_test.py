@@ -67,7 +67,10 @@ def test_a_sentence_that_has_a_code_is_not_read():
         ("n4 has caught up, and waits for its vote", "Other"),
         ("service has no live leaf; if you expected one, check the name", "NoLiveLeaf"),
         ("Nothing changes.", "NothingChanges"),
-        ("a.org is shared with the service db", "Other"),
+        ("a.org is shared with the service db", "NameShared"),
+        ("leaves of the service db may have a.org until 2027-01-01T00:00:00Z", "NameStillInUse"),
+        ("The root is replaced automatically every 2160h, and now because it is older.", "RotationBecomesDue"),
+        ("The root is not replaced automatically.", "Other"),
     ],
 )
 def test_a_sentence_of_a_former_release_gets_its_code(sentence, code):

@@ -170,7 +170,8 @@ async def create_binding_rule(node: NodeView, call: Call) -> Reply:
     rule = decode_binding_rule(call.text)
     if rule.id:
         raise InvalidRequest("Bad request: BindingRule ID in URL and payload do not match")
-    return await _written_rule(node, call, CreateBindingRule(replace(rule, id=new_id(node.entropy.bytes(16)))))
+    request = CreateBindingRule(replace(rule, id=new_id(node.entropy.bytes(16))), cas_of(node, call))
+    return await _written_rule(node, call, request)
 
 
 async def get_binding_rule(node: NodeView, call: Call) -> Reply:

@@ -98,9 +98,9 @@ def _delete(template: str, handler: Handler, request: type[Request[Removed]]) ->
     return _route("DELETE", template, handler, needs(request), bool)
 
 
-def _conditional(route: Route) -> Route:
+def _conditional(route: Route, cas: Parameter = SAME_INDEX) -> Route:
     """Add the parameter cas."""
-    return replace(route, parameters=(*route.parameters, SAME_INDEX))
+    return replace(route, parameters=(*route.parameters, cas))
 
 
 def _with_rules(route: Route) -> Route:
@@ -148,7 +148,10 @@ _WHILE_ENABLED = (
         tuple[BindingRuleAnswer, ...],
         Parameter("authmethod", "Only rules of this auth method."),
     ),
-    _put_rule("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule),
+    _conditional(
+        _put_rule("/v1/acl/binding-rule", login.create_binding_rule, CreateBindingRule),
+        replace(SAME_INDEX, description="ModifyIndex that the auth method must still have."),
+    ),
     _get("/v1/acl/binding-rule/{id}", login.get_binding_rule, ACL_READ, BindingRuleAnswer),
     _conditional(_put_rule("/v1/acl/binding-rule/{id}", login.put_binding_rule, UpdateBindingRule)),
     _conditional(_delete("/v1/acl/binding-rule/{id}", login.delete_binding_rule, RemoveBindingRule)),

@@ -25,6 +25,7 @@ from caserver.server.operations.ca import Removed
 from caserver.server.operations.login import (
     AuthMethodWritten,
     BindingRuleWritten,
+    CreateBindingRule,
     HostEnsured,
     HostWritten,
     PutAuthMethod,
@@ -46,8 +47,16 @@ _log = structlog.get_logger("caserver.authority.acl_writes")
 
 # Returns the command that does what a request asks, or the answer if there is nothing to do.
 Decide = Callable[[CAState, Caller, Any], ACLCommand | Answer]
-# These take turns. The command of a deletion names no index, so it must not follow a change that is still on its way.
-_Conditional = UpdatePolicy | RemovePolicy | PutAuthMethod | RemoveAuthMethod | UpdateBindingRule | RemoveBindingRule
+# These take turns. Not each of their commands names the index that it relies on, so none may follow a change that is on its way.
+_Conditional = (
+    UpdatePolicy
+    | RemovePolicy
+    | PutAuthMethod
+    | RemoveAuthMethod
+    | CreateBindingRule
+    | UpdateBindingRule
+    | RemoveBindingRule
+)
 # Finds what an answer shows by the ID in the record of its request.
 _FINDERS: Mapping[type[Answer], Callable[[ACLState, str], object]] = {
     TokenWritten: lambda acl, found: acl.tokens.get(found),

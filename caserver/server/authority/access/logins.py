@@ -124,6 +124,7 @@ class Logins:
     def _create_rule(self, state: CAState, caller: Caller, request: CreateBindingRule) -> ACLCommand:
         if not request.rule.auth_method:
             raise InvalidRequest("Invalid Binding Rule: no AuthMethod is set")
+        require_version(request.cas, index_of(state.acl.auth_method(request.rule.auth_method)), "the auth method")
         return self._set_rule(state, caller, request.rule, 0)
 
     def _update_rule(self, state: CAState, caller: Caller, request: UpdateBindingRule) -> ACLCommand:

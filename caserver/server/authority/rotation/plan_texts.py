@@ -54,7 +54,10 @@ def effects(
     for change in changed:
         if text := texts.get(change.key):
             settings.setdefault(text, []).append(change.key)
-    return tuple(Note(NoteCode.SETTINGS_CHANGE, text, settings=keys) for text, keys in settings.items())
+    return tuple(
+        text if isinstance(text, Note) else Note(NoteCode.SETTINGS_CHANGE, text, settings=keys)
+        for text, keys in settings.items()
+    )
 
 
 def _leaf_keys(wanted: Effective, window: int) -> str:
@@ -115,8 +118,9 @@ def _rotations(wanted: CAConfiguration, next_rotation: int | None, now: int) -> 
     text = f"The root is replaced automatically every {short_duration(period)}"
     if next_rotation is None:
         return f"{text}."
-    next_at = f"next at {format_time(next_rotation)}" if next_rotation > now else "and now because it is older"
-    return f"{text}, {next_at}."
+    if next_rotation <= now:
+        return Note(NoteCode.ROTATION_BECOMES_DUE, f"{text}, and now because it is older.")
+    return f"{text}, next at {format_time(next_rotation)}."
 
 
 def steps(
