@@ -8,10 +8,12 @@
     cluster_dir: "{{ playbook_dir }}/cluster"
     # Runs caserver on this machine as in an admin shell. The token stays in its file.
     as_admin: [bash, -c, '. "$0" && exec caserver "$@"', "{{ cluster_dir }}/admin.env"]
-    started_file: "{{ cluster_dir }}/.started"
+    # The playbook sends the cluster secret only while this file exists. A folder from elsewhere lacks it.
+    new_file: "{{ cluster_dir }}/.new"
     copied_folder: /run/caserver-folder
   tasks:
-    - name: Refuse check mode
+    - &refuse_check_mode
+      name: Refuse check mode
       ansible.builtin.assert:
         that: not ansible_check_mode
         fail_msg: This playbook has no check mode. To see what mesh.hcl would change, run `caserver apply -dry-run mesh.hcl`.
@@ -40,16 +42,27 @@
       vars:
         names: "{{ groups.caserver_servers }}"
         addresses: "{{ names | map('extract', hostvars, 'ansible_host') | list }}"
+      register: folder
+      delegate_to: localhost
+      run_once: true
+
+    - name: Note that the cluster is new
+      ansible.builtin.copy:
+        content: "While this file exists, the playbook sends the cluster secret to empty servers.\n"
+        dest: "{{ new_file }}"
+        mode: "0600"
+      when: folder is changed
       delegate_to: localhost
       run_once: true
 
     # A stolen server could claim to be empty, and would then get the present secret.
     - name: Keep the cluster secret from empty servers once the cluster has started
       ansible.builtin.assert:
-        that: settings.stat.exists or started_file is not file
+        that: settings.stat.exists or new_file is file
         fail_msg: >-
           {{ inventory_hostname }} has no server, and the cluster has started already.
           Follow `caserver help lost-server`, or `caserver help servers` for a new server.
+          If no server has ever run, delete {{ cluster_dir }}, and run the playbook again.
         quiet: true
 
     - name: Install the server
@@ -76,7 +89,7 @@
 
     - name: Require all servers for the first start
       ansible.builtin.assert:
-        that: started_file is file or ansible_play_hosts == ansible_play_hosts_all
+        that: new_file is not file or ansible_play_hosts == ansible_play_hosts_all
         fail_msg: >-
           A new cluster starts only when all its servers run.
           Repair {{ ansible_play_hosts_all | difference(ansible_play_hosts) | join(', ') }}, and run the playbook again.
@@ -97,11 +110,9 @@
           changed_when: false
 
         - name: Note that the cluster has started
-          ansible.builtin.copy:
-            content: "While this file exists, the playbook sends the cluster secret to no machine.\n"
-            dest: "{{ started_file }}"
-            mode: "0600"
-          when: started_file is not file
+          ansible.builtin.file:
+            path: "{{ new_file }}"
+            state: absent
 
         - name: Apply mesh.hcl
           ansible.builtin.command:
@@ -116,6 +127,8 @@
     <<: *shared
     answer: "{{ invitation.stdout | default('{}', true) | from_json }}"
   tasks:
+    - *refuse_check_mode
+
     # The tasks that handle a join string show nothing. So each is followed by one that reports its failure.
     - name: Invite the host unless it has joined
       ansible.builtin.command:

@@ -25,7 +25,7 @@ def test_clients_without_a_token_get_nothing_during_faults():
     assert report.violation.startswith("n1 does not serve after the faults: Permission denied")
 
 
-@pytest.mark.parametrize("seed", [5, 11])
+@pytest.mark.parametrize("seed", [5, 13])
 def test_the_acl_mode_of_one_server_protects_the_cluster(seed: int):
     report = simulate(seeded(seed), steps=60, nodes=3, parts=replace(GUARDED, without_acl=frozenset({"n1", "n3"})))
 

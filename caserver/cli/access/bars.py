@@ -47,7 +47,21 @@ def _list_bars(acl: ACL) -> None:
     acl.show_list([each for each in bars if "ReadmitTime" not in each], _details, listing)
 
 
+def _bar_name(acl: ACL) -> None:
+    if acl.parsed.text("method") or acl.parsed.text("value") or not acl.parsed.text("host-name"):
+        raise UsageError("give -host-name alone, as in: caserver barred add -host-name=web-1")
+    request: BarRequest = {"HostName": acl.parsed.text("host-name")}
+    acl.ask(Action("bar it"), routes.PUT_ACL_BAR, body=request)
+    text = (
+        "`caserver invite -ensure` refuses this name. If its host has valid leaves, run: caserver revoke -service=NAME"
+    )
+    show_data(acl.parsed, {**request, "Barred": True}, lambda found: f"Barred {found['HostName']}. {text}")
+
+
 def _add_bar(acl: ACL) -> None:
+    if "host-name" in acl.parsed.given:
+        _bar_name(acl)
+        return
     method, value = acl.parsed.text("method"), acl.parsed.text("value")
     if not (method and value):
         raise UsageError("give -method and the value, as in: caserver barred add -method=google 4711")
@@ -79,13 +93,17 @@ def _named(bars: list[BarAnswer], name: str) -> BarAnswer:
 def _readmit(acl: ACL) -> None:
     if not (name := acl.parsed.text("name")):
         raise UsageError("give the name of the machine or subject, as `caserver barred` shows it")
-    bar = _named(_bars(acl), name)
+    bars = _bars(acl)
+    bar = _named(bars, name)
     acl.ask(Phrase('Error readmitting "{name}"', name=name), routes.DELETE_ACL_BAR_BY_ID.of(bar["ID"]))
     effect = (
         "`caserver invite -ensure` accepts this name again."
         if "HostID" in bar
         else "New JWTs are accepted; those with an earlier time of issue stay refused."
     )
+    namesakes = (other for other in bars if other is not bar and other["Name"].lower() == bar["Name"].lower())
+    if "HostID" in bar and (left := [other["ID"] for other in namesakes if "ReadmitTime" not in other]):
+        effect = f"A machine with this name is still barred; to end that, too, run: caserver readmit {left[0]}"
     show_data(
         acl.parsed,
         {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},
@@ -111,12 +129,18 @@ COMMANDS = (
         "barred add -method=aws arn:aws:ec2:eu-west-1:123456789012:instance/i-0a1b2c3d4e5f60718",
         _add_bar,
         Flag("method", "Auth method that accepts its JWTs.", placeholder="name", kind=Kind.WORD),
+        Flag(
+            "host-name",
+            "Bar the name of a host that the cluster has forgotten, as after a restore.",
+            placeholder="name",
+            kind=Kind.WORD,
+        ),
         Flag("value", "Value that names it in its JWTs.", kind=Kind.TEXT),
         FORMAT[0],
         subject=Subject(
             "VALUE",
             "the whole value of the method's MachineClaim, or of the claim sub if the method has none",
-            ("value",),
+            ("value", "host-name"),
         ),
     ),
     acl_command(

@@ -21,10 +21,11 @@ class BarAnswer(TypedDict):
 
 
 class BarRequest(TypedDict):
-    """Bars a machine that is no host, or a subject."""
+    """Bars a machine that is no host, a subject, or the name of a former host."""
 
     AuthMethod: NotRequired[str | None]
     Value: NotRequired[str | None]
+    HostName: NotRequired[str | None]
 
 
 class HostAnswer(TypedDict):

@@ -180,6 +180,13 @@ class BeginBar(Request[Removed], frozen=True):
     value: str
 
 
+@operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=NAME_BARS_LEVEL)
+class BarName(Request[Removed], frozen=True):
+    """Bar the name of a former host."""
+
+    name: str
+
+
 @operation(MANAGEMENT, ACL_TIMEOUT, writes=Writes.ONCE, level=MACHINES_LEVEL)
 class EndBar(Request[Removed], frozen=True):
     """Readmit a barred machine, subject or name."""

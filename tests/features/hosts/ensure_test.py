@@ -12,7 +12,7 @@ from caserver.server.authority.access.limits import require_room_for_bar
 from caserver.server.internode.releases import Release
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.name_bars import bar_on_name, name_principal
-from caserver.server.state.machine.removals import NAME_BARS_MAX, bars_of, removals_of, with_removals
+from caserver.server.state.machine.removals import NAME_BARS_MAX, bars_of, merged_bars, removals_of, with_removals
 from caserver.server.state.stored.commands import DeleteHost, EnsureHost
 from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.results import Refused
@@ -240,16 +240,51 @@ async def test_one_readmission_frees_a_machine_and_its_name(fleet, world, run):
     assert not await is_barred(world, host.name)
 
 
-async def test_the_generated_name_of_a_group_is_barred_only_by_a_revocation(fleet, world):
-    group = await made(world, "web", HostName="web", Uses=5)
+async def test_the_generated_name_of_a_group_is_barred_like_any_other(world):
+    group = await made(world, "web", HostName="pool", Uses=2)
     read(await join(world, proof(world), group["JoinToken"]))
-    (member,) = (host for host in await hosts(world) if host["Joined"])
+    (member,) = (host for host in world.log.state.acl.hosts.values() if host.joined_with)
 
-    read(await delete(world, f"host/{member['ID']}"))
-    assert bar_on_name(fleet.state, member["Name"]) is None
+    read(await delete(world, f"host/{member.id}"))
 
-    read(await fleet.ask({"host": member["ID"]}))
-    assert await is_barred(world, member["Name"])
+    assert await is_barred(world, member.name)
+
+
+async def test_an_unused_invitation_does_not_save_a_freed_name_from_a_revocation(fleet, world, run):
+    await joined(world, "web-1")
+    (host,) = world.log.state.acl.hosts_named("web-1")
+    await run("hosts delete web-1 -rejoin")
+    await run(ENSURE)
+
+    read(await fleet.ask({"host": host.id}))
+
+    assert await is_barred(world)
+
+
+async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(world, run):
+    earlier = await save(world)
+    await joined(world, "web-1")
+    assert "first run: caserver revoke -host=" in await run("barred add -host-name=web-1", 1)
+    await restore(world, earlier)
+
+    for _ in range(2):  # also after a readmission
+        await run("barred add -host-name=WEB-1")
+        assert await is_barred(world)
+        assert read(await get(world, "/v1/acl/bars")) == []
+        await run("readmit web-1")
+    assert not await is_barred(world)
+
+
+async def test_a_revocation_in_a_backup_beats_a_deletion_that_did_not_know_of_it(fleet):
+    def with_bar(bar):
+        return with_removals(fleet.state, replace(removals_of(fleet.state), bars=Map({name_principal("a"): bar})))
+
+    revoked = Bar("a", 10, None, "id", is_revoked=True)
+    freed = Bar("a", 20, 20, "id")
+    readmitted = replace(revoked, readmitted_at=20)
+
+    assert [*merged_bars(with_bar(freed), with_bar(revoked)).values()] == [revoked]
+    assert [*merged_bars(with_bar(readmitted), with_bar(revoked)).values()] == [readmitted]
 
 
 async def test_programs_of_former_releases_see_no_names_among_the_bars(world):

@@ -141,7 +141,7 @@ LINES: dict[tuple[str, str], Line] = {
     ("PUT", "/v1/acl/binding-rule/"): Line("acl:write", f"/v1/acl/binding-rule/{UNUSED_ID}", {"AuthMethod": "m1"}),
     ("DELETE", "/v1/acl/binding-rule/"): Line("acl:write", f"/v1/acl/binding-rule/{UNUSED_ID}"),
     ("POST", "/v1/acl/join"): Line("", body={"Unknown": 1}),
-    ("PUT", "/v1/acl/invitation/{name}"): Line("acl:write", body={"Services": ["web"]}),
+    ("PUT", "/v1/acl/invitation/"): Line("acl:write", "/v1/acl/invitation/invited", {"Services": ["web"]}),
     ("PUT", "/v1/acl/join-token"): Line("acl:write", body={"Services": ["web"]}),
     ("GET", "/v1/acl/hosts"): Line("acl:read"),
     ("GET", "/v1/acl/hosts/status"): Line("acl:read"),

@@ -72,10 +72,11 @@ class PrincipalAnswer(Document, frozen=True):
 
 
 class BarRequest(Document, frozen=True):
-    """Bars a machine that is no host, or a subject."""
+    """Bars a machine that is no host, a subject, or the name of a former host."""
 
     auth_method: str = ""
     value: Annotated[str, Meta(description="Of its MachineClaim; without one, of the claim sub.")] = ""
+    host_name: Annotated[str, Meta(description="In place of the other members.")] = ""
 
 
 class BarAnswer(Document, frozen=True, omit_defaults=True):

@@ -6,14 +6,14 @@ from caserver.common.join_string import MachineString
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import printable
-from caserver.errors import Conflict, NotFound
+from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.documents.ca import codes_of, decode, instant
 from caserver.server.api.documents.hosts import BarAnswer, BarRequest, MachineStringAnswer, PrincipalAnswer
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.api.handlers.hosts import ca_fingerprints, server_names
-from caserver.server.operations.login import BeginBar, Depart, EndBar
+from caserver.server.operations.login import BarName, BeginBar, Depart, EndBar
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.login import Bar, Principal
 
@@ -63,9 +63,16 @@ def _bar(principal: Principal, bar: Bar) -> BarAnswer:
 
 
 async def create_bar(node: NodeView, call: Call) -> Reply:
-    """Bar a machine that is no host, or a subject, and delete the tokens of its logins. Its leaves stay valid."""
+    """Bar a machine that is no host, or a subject, and delete the tokens of its logins. Its leaves stay valid.
+
+    With ``HostName``, bar that name for repeated invitations.
+    """
     given = decode(call.text, BarRequest, "Bad request: bar decoding failed: ")
-    return await removed(node, call, BeginBar(given.auth_method, given.value))
+    if not given.host_name:
+        return await removed(node, call, BeginBar(given.auth_method, given.value))
+    if given.auth_method or given.value:
+        raise InvalidRequest("HostName: give either this, or AuthMethod and Value")
+    return await removed(node, call, BarName(given.host_name))
 
 
 async def delete_bar(node: NodeView, call: Call) -> Reply:

@@ -32,18 +32,26 @@ from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.operations.acl import TokenWritten
 from caserver.server.operations.ca import Removed
 from caserver.server.operations.grants import Names
-from caserver.server.operations.login import CreateJoinToken, EnsureInvited, HostEnsured, Join, RemoveHost, UpdateHost
+from caserver.server.operations.login import (
+    BarName,
+    CreateJoinToken,
+    EnsureInvited,
+    HostEnsured,
+    Join,
+    RemoveHost,
+    UpdateHost,
+)
 from caserver.server.operations.request import Answer
 from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
-from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name
+from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name, is_in_use, name_principal
 from caserver.server.state.machine.removals import key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, EnsureHost, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, TOKEN_LIFETIME, Contact, Host
-from caserver.server.state.stored.machine_commands import DismissHost
+from caserver.server.state.stored.machine_commands import AddBar, DismissHost
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
 from caserver.server.state.views.hosts import check_name, find_host
@@ -69,6 +77,7 @@ class Hosts:
         self.write_handlers: WriteHandlers = {
             CreateJoinToken: partial(writes.manage, self._create_join_token),
             EnsureInvited: partial(writes.manage, self._ensure),
+            BarName: partial(writes.manage, self._bar_name),
             Join: self._join,
             UpdateHost: partial(writes.manage, self._update),
             RemoveHost: partial(writes.manage, self._remove),
@@ -117,6 +126,18 @@ class Hosts:
         if host == known:
             return HostEnsured(host, is_changed=False)
         return EnsureHost(caller.request_id, now, host, before.credential, before.modify_index)
+
+    def _bar_name(self, state: CAState, caller: Caller, request: BarName) -> ACLCommand:
+        """Refuse the name of a present host or invitation: a bar alone would leave the thief that host."""
+        if named := state.acl.hosts_named(request.name):
+            remedy = (
+                f"caserver revoke -host={named[0].id}"
+                if is_in_use(state, request.name)
+                else f"caserver hosts delete {named[0].id}"
+            )
+            raise Conflict(f'a host or an invitation has the name "{named[0].name}"; first run: {remedy}')
+        check_name(state.acl, request.name, "")
+        return AddBar(caller.request_id, self._writes.now, name_principal(request.name))
 
     def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
         host = known = find_host(state.acl, request.host)

@@ -18,6 +18,8 @@ from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Reason, Refused
 
+_UNKNOWN_HOST = "unknown"
+
 
 def name_principal(name: str) -> Principal:
     """Return the key of the bar on a name. Names that differ only in case are the same."""
@@ -44,16 +46,15 @@ def with_lost_name(state: CAState, host: Host, at: int, *, may_return: bool = Fa
     known = bars_of(state).get(principal)
     if known is not None and known.readmitted_at is None:  # only a readmission ends it
         return _with_bars(state, {principal: replace(known, host_id=host.id)})
-    is_free = may_return or _has_generated_name(host)
-    return _with_bars(state, {principal: Bar(host.name, at, at if is_free else None, host.id)})
+    return _with_bars(state, {principal: Bar(host.name, at, at if may_return else None, host.id)})
 
 
 def with_revoked_names(state: CAState, host_id: str, at: int) -> CAState:
-    """Bar all former names of a stolen host. An ended bar stays so if another host has taken its name."""
+    """Bar all former names of a stolen host. An ended bar stays so if another host has joined with its name."""
     revoked = {
         principal: replace(bar, at=at, readmitted_at=None, is_revoked=True)
         for principal, bar in bars_of(state).items()
-        if bar.host_id == host_id and (bar.readmitted_at is None or not state.acl.hosts_named(bar.name))
+        if bar.host_id == host_id and (bar.readmitted_at is None or not is_in_use(state, bar.name))
     }
     return _with_bars(state, revoked) if revoked else state
 
@@ -68,9 +69,16 @@ def refuse_name(state: CAState, command: EnsureHost) -> Refused | None:
     return None
 
 
-def _has_generated_name(host: Host) -> bool:
-    """No inventory lists such a host, and an autoscaling group would fill the list of bars with them."""
-    return bool(host.joined_with and host.name and host.name.endswith(f"-{host.id.partition('-')[0]}"))
+def is_in_use(state: CAState, name: str) -> bool:
+    """Return whether a host with this name has joined. An unused invitation does not count."""
+    return any(host.expires_at is None for host in state.acl.hosts_named(name))
+
+
+def with_named_bar(state: CAState, name: str, at: int) -> CAState:
+    """Bar a name at the request of an operator, who knows of a host that the state does not."""
+    known = bars_of(state).get(name_principal(name))
+    host_id = known.host_id if known else _UNKNOWN_HOST
+    return _with_bars(state, {name_principal(name): Bar(name, at, None, host_id, is_revoked=True)})
 
 
 def _with_bars(state: CAState, bars: dict[Principal, Bar]) -> CAState:

@@ -64,9 +64,14 @@ def merged_bars(state: CAState, snapshot: CAState) -> Map[Principal, Bar]:
         {
             principal: saved
             for principal, saved in bars_of(snapshot).items()
-            if (own := present.get(principal)) is None or (own.readmitted_at is not None and own.at < saved.at)
+            if (own := present.get(principal)) is None or (own.readmitted_at is not None and _is_newer(saved, own))
         }
     )
+
+
+def _is_newer(saved: Bar, own: Bar) -> bool:
+    """A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host."""
+    return own.at < saved.at or bool(saved.is_revoked and not own.is_revoked and saved.host_id == own.host_id)
 
 
 def with_removals(state: CAState, removals: Removals) -> CAState:

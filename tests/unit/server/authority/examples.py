@@ -304,6 +304,7 @@ _SIMPLE = (
     login.UpdateHost(HOST, ("db",), None, None),
     login.RemoveHost(HOST),
     login.BeginBar("old", "stolen"),
+    login.BarName("forgotten"),
     grants.ChangeGrant("db", grants.Names(), 7200),
     grants.ChangeKeyGrant("db", grants.Names(), None, key_type="ec", consent=post_quantum.Consent()),
     grants.RenewLeaves("db"),

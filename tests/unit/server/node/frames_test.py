@@ -140,6 +140,7 @@ REQUESTS: list[Request[Any]] = [
     login.RemoveHost("h1"),
     login.Depart(),
     login.BeginBar("m1", "vm"),
+    login.BarName("web-1"),
     login.EndBar("b1"),
     grants.ChangeGrant("db", grants.Names(("db.example.org",), None, shared=True), 900),
     grants.ChangeKeyGrant(
