@@ -27,10 +27,11 @@ from caserver.server.operations.login import (
     RemoveHost,
     UpdateHost,
 )
-from caserver.server.state.machine.name_bars import bar_on_name, name_principal
+from caserver.server.state.machine.name_bars import bar_on_name
 from caserver.server.state.stored.acl import new_id
 from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL, NAMES_LEVEL
 from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfig
+from caserver.server.state.stored.name_bar import NameBar
 from tests.sim.service_tokens import Grant, ServiceToken
 from tests.testkit.builders import jwts
 
@@ -172,7 +173,7 @@ class LoginClients:
         listed = chance.choice(self.inventory[-2:])
         if listed.is_barred and chance.random() < 0.2:
             listed.is_readmitted = True
-            await self.tokens.write(life, EndBar(name_principal(listed.name).id))
+            await self.tokens.write(life, EndBar(NameBar(listed.name, 0).id))
         must_refuse = listed.is_barred
         secret = Secret(self._id())
         request = EnsureInvited(listed.name, ("listed",), "", Names(), self._id(), secret, 86400)

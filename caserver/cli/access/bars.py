@@ -98,11 +98,11 @@ def _readmit(acl: ACL) -> None:
     acl.ask(Phrase('Error readmitting "{name}"', name=name), routes.DELETE_ACL_BAR_BY_ID.of(bar["ID"]))
     effect = (
         "`caserver invite -ensure` accepts this name again."
-        if "HostID" in bar
+        if bar.get("IsName")
         else "New JWTs are accepted; those with an earlier time of issue stay refused."
     )
     namesakes = (other for other in bars if other is not bar and other["Name"].lower() == bar["Name"].lower())
-    if "HostID" in bar and (left := [other["ID"] for other in namesakes if "ReadmitTime" not in other]):
+    if bar.get("IsName") and (left := [other["ID"] for other in namesakes if "ReadmitTime" not in other]):
         effect = f"A machine with this name is still barred; to end that, too, run: caserver readmit {left[0]}"
     show_data(
         acl.parsed,

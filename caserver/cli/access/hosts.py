@@ -276,7 +276,8 @@ COMMANDS = (
     acl_command(
         "hosts prune",
         "Delete the hosts that have not logged in for some time. A running workload agent logs in every half hour. After "
-        "an outage or with a wrong clock, all hosts look silent, so the command refuses until another host has logged in.",
+        "an outage or with a wrong clock, all hosts look silent, so the command refuses until another host has logged in. "
+        "`invite -ensure` then refuses the names of the deleted hosts until `caserver readmit`.",
         "hosts prune -silent-for=720h -dry-run",
         partial(prune_hosts, printer=_PLAIN),
         Flag("silent-for", "Time since the last login: at least 2h.", placeholder="duration", kind=Kind.DURATION),

@@ -17,7 +17,7 @@ class BarAnswer(TypedDict):
     Principal: PrincipalAnswer
     BarTime: str
     ReadmitTime: NotRequired[str]
-    HostID: NotRequired[str]
+    IsName: NotRequired[bool]
 
 
 class BarRequest(TypedDict):

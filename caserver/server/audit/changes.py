@@ -26,7 +26,7 @@ from caserver.server.state.machine.claims import NO_GRANT, grants_of, key_types_
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.federation_apply import partner_named
 from caserver.server.state.machine.members import MEMBERS, Audit
-from caserver.server.state.machine.removals import bars_of
+from caserver.server.state.machine.removals import name_bars_of
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored.acl import Policy, Token
 from caserver.server.state.stored.commands import (
@@ -93,6 +93,7 @@ from caserver.server.state.stored.holders import Steering
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
     DismissProcesses,
@@ -154,7 +155,7 @@ _TOPICS: Mapping[type[Command], _Topic] = {
     **dict.fromkeys((SetAuthMethod, DeleteAuthMethod), _Topic.AUTH_METHOD),
     **dict.fromkeys((SetBindingRule, DeleteBindingRule), _Topic.BINDING_RULE),
     **dict.fromkeys((SetHost, EnsureHost, DeleteHost, DismissHost, MarkDeparture), _Topic.HOST),
-    **dict.fromkeys((AddBar, Readmit), _Topic.BAR),
+    **dict.fromkeys((AddBar, Readmit, SetNameBar), _Topic.BAR),
     **dict.fromkeys((SetDenied, SetServiceGrant, SetKeyGrant), _Topic.SERVICE),
     **dict.fromkeys((AddPartner, SetPartnerServices, RemovePartner, RefreshPartner), _Topic.PARTNER),
 }
@@ -197,9 +198,9 @@ def _barred_names(before: CAState, after: CAState) -> list[str]:
     """Return the names of hosts that a command has barred."""
     if after.removals is before.removals:
         return []
-    former = bars_of(before)
-    changed = (bar for principal, bar in bars_of(after).items() if bar is not former.get(principal))
-    return sorted(bar.name for bar in changed if bar.host_id and bar.readmitted_at is None)
+    former = name_bars_of(before)
+    changed = (bar for name, bar in name_bars_of(after).items() if bar is not former.get(name))
+    return sorted(bar.name for bar in changed if bar.readmitted_at is None)
 
 
 def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: SecretComparer) -> dict[str, list[object]]:
@@ -217,7 +218,7 @@ def _changed(old: Mapping[str, object], new: Mapping[str, object], comparer: Sec
 
 
 def _subject(command: Command) -> dict[str, Any]:
-    if isinstance(command, LoginCommand | BarCommand):
+    if isinstance(command, LoginCommand | BarCommand | SetNameBar):
         return _login_subject(command)
     if isinstance(command, PartnerCommand | RefreshPartner):
         return {"partner": command.trust_domain}
@@ -333,7 +334,7 @@ def _token(token: Token | None) -> Mapping[str, object]:
     }
 
 
-def _login_subject(command: LoginCommand | BarCommand) -> dict[str, Any]:
+def _login_subject(command: LoginCommand | BarCommand | SetNameBar) -> dict[str, Any]:
     match command:
         case SetAuthMethod(method=AuthMethod(name=name)) | DeleteAuthMethod(name=name):
             return {"auth_method": name}
@@ -350,6 +351,8 @@ def _login_subject(command: LoginCommand | BarCommand) -> dict[str, Any]:
             return {"host": host_id}
         case AddBar(principal=principal) | Readmit(principal=principal):
             return {"barred" if isinstance(command, AddBar) else "unbarred": _principal(principal)}
+        case SetNameBar(name=name, is_barred=is_barred):
+            return {"barred_names" if is_barred else "unbarred_names": [name]}
         case _:
             assert_never(command)
 

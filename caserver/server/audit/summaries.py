@@ -17,6 +17,7 @@ from caserver.server.state.stored import commands as c
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, Stolen
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation, DismissProcesses, SteerRevocation
 from caserver.server.state.views.hosts import bar_title
 
@@ -70,6 +71,7 @@ _WORDS: Mapping[type[c.Command], str] = {
     MarkDeparture: "shut down {it}",
     AddBar: "barred {it}",
     Readmit: "readmitted {it}",
+    SetNameBar: "readmitted the name {it}",
 }
 require_rows(
     "the summaries of changes",
@@ -109,14 +111,14 @@ def _words(command: c.Command, before: CAState) -> str:
             return "put the revocation on hold"
         case c.SetDenied(denied=True):
             return "denied new leaves to service {it}"
+        case SetNameBar(is_barred=True):
+            return "barred the name {it}"
         case c.ActivateRoot() if not before.roots:
             return "created the first root"
         case c.SetPendingKey(key=None):
             return "discarded the CSR"
-        case c.SetJWTSettings(settings=None):
-            return "turned JWT-SVIDs off"
-        case c.SetJWTSettings(former=None):
-            return "turned JWT-SVIDs on"
+        case c.SetJWTSettings(settings=None) | c.SetJWTSettings(former=None):
+            return f"turned JWT-SVIDs {'off' if command.settings is None else 'on'}"
         case c.AddJWTKeys(rotates=True) if before.jwt and before.jwt.keys:
             return "rotated the key of JWT-SVIDs"
         case _:
@@ -162,6 +164,8 @@ def _acl_name(command: c.Command, state: CAState) -> str:
             return f"token {_token(state, stolen.id) or stolen.id}"
         case AddBar(principal=principal) | Readmit(principal=principal):
             return _quoted(bar_title(state, principal))
+        case SetNameBar(name=name):
+            return _quoted(name)
         case c.SetHost() | c.DeleteHost() | DismissHost() | MarkDeparture():
             return _host(state.acl.host(command.host.id if isinstance(command, c.SetHost) else command.host_id))
         case c.SetToken() | c.DeleteToken():

@@ -8,13 +8,14 @@ from immutables import Map
 from msgspec.structs import replace
 
 from caserver.server.audit.changes import described
-from caserver.server.authority.access.limits import require_room_for_bar
 from caserver.server.internode.releases import Release
 from caserver.server.state.machine.apply import apply
-from caserver.server.state.machine.name_bars import bar_on_name, name_principal
-from caserver.server.state.machine.removals import NAME_BARS_MAX, bars_of, merged_bars, removals_of, with_removals
+from caserver.server.state.machine.name_bars import bar_on_name
+from caserver.server.state.machine.removals import NAME_BARS_MAX, name_bars_of, removals_of, with_removals
+from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.stored.commands import DeleteHost, EnsureHost
-from caserver.server.state.stored.login import Bar, Host, Principal
+from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.name_bar import NameBar, SetNameBar
 from caserver.server.state.stored.results import Refused
 from tests.testkit.api import machines
 from tests.testkit.api.acl_world import get, guarded, put
@@ -275,16 +276,36 @@ async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(wo
     assert not await is_barred(world)
 
 
-async def test_a_revocation_in_a_backup_beats_a_deletion_that_did_not_know_of_it(fleet):
+REVOKED = NameBar("a", 10, "id", is_revoked=True)
+
+
+@pytest.mark.parametrize(
+    ("own", "is_kept"),
+    [
+        (NameBar("a", 20, "id", readmitted_at=20), False),  # a deletion with -rejoin that did not know of the theft
+        (NameBar("a", 20, "successor", readmitted_at=20), True),
+        (replace(REVOKED, readmitted_at=20), True),
+        (replace(REVOKED, at=5, readmitted_at=6), False),
+        (NameBar("a", 5, "other"), True),
+    ],
+)
+async def test_only_a_readmission_after_the_revocation_outranks_the_bar_in_a_backup(fleet, own, is_kept):
     def with_bar(bar):
-        return with_removals(fleet.state, replace(removals_of(fleet.state), bars=Map({name_principal("a"): bar})))
+        return with_removals(fleet.state, replace(removals_of(fleet.state), name_bars=Map(a=bar)))
 
-    revoked = Bar("a", 10, None, "id", is_revoked=True)
-    freed = Bar("a", 20, 20, "id")
-    readmitted = replace(revoked, readmitted_at=20)
+    restored = restored_state(with_bar(own), with_bar(REVOKED), int(fleet.world.clock.now().timestamp()))
 
-    assert [*merged_bars(with_bar(freed), with_bar(revoked)).values()] == [revoked]
-    assert [*merged_bars(with_bar(readmitted), with_bar(revoked)).values()] == [readmitted]
+    assert name_bars_of(restored)["a"] == (own if is_kept else REVOKED)
+
+
+async def test_a_restore_names_the_bars_that_it_brings(world, run):
+    for step in ("barred add -host-name=web-1", "barred add -host-name=web-2", "readmit web-2"):
+        await run(step)
+
+    async with fleet_of() as new:
+        report = await machines.restore_plan(new.world, await save(world))
+
+    assert "the snapshot bars these names of hosts: web-1;" in str(report)
 
 
 async def test_programs_of_former_releases_see_no_names_among_the_bars(world):
@@ -293,9 +314,7 @@ async def test_programs_of_former_releases_see_no_names_among_the_bars(world):
     read(await delete(world, f"host/{host_id}"))
 
     assert await machines.bars(world) == []
-    assert [(bar["Name"], bar["HostID"]) for bar in read(await get(world, "/v1/acl/bars?names"))] == [
-        ("web-1", host_id)
-    ]
+    assert [(bar["Name"], bar["IsName"]) for bar in read(await get(world, "/v1/acl/bars?names"))] == [("web-1", True)]
 
 
 async def test_the_audit_trail_shows_the_barred_name_and_its_readmission(fleet, world, run):
@@ -305,7 +324,7 @@ async def test_the_audit_trail_shows_the_barred_name_and_its_readmission(fleet, 
         await run(step)
         command, _ = world.leader_log.entries[-1]
         line = described(command, before, fleet.state, None)
-        shown = line.get("barred_names") or [line["unbarred"]["value"]]
+        shown = line.get("barred_names") or line["unbarred_names"]
         assert shown == (["decoy"] if "delete" in step else ["web-1"])
 
 
@@ -317,7 +336,7 @@ async def test_below_level_5_the_form_is_refused_and_no_name_is_stored():
         answer = await ensure(world)
 
         assert (answer.status, "needs cluster level 5" in answer.text) == (409, True)
-        assert not bars_of(world.leader_log.state)
+        assert not name_bars_of(world.leader_log.state)
 
 
 async def test_a_decision_from_before_a_deletion_or_another_invitation_is_refused(fleet, world):
@@ -331,23 +350,27 @@ async def test_a_decision_from_before_a_deletion_or_another_invitation_is_refuse
     assert [isinstance(apply(state, late)[1], Refused) for state in states] == [False, True, True]
 
 
-@pytest.mark.slow
-async def test_routine_deletions_displace_neither_a_revoked_name_nor_a_machine(fleet, world):
-    await joined(world, "revoked")
-    read(await fleet.ask({"host": "revoked"}))
-    host_id, _ = await joined(world, "latest", OTHER_KEY)
+async def test_a_bar_that_was_decided_before_an_invitation_is_refused(fleet, world):
+    await ensure(world)
+
+    assert isinstance(apply(fleet.state, SetNameBar("late", 1, "WEB-1", is_barred=True))[1], Refused)
+
+
+async def test_routine_deletions_displace_ended_bars_first_and_never_a_revoked_name(fleet, world):
+    first, _ = await joined(world, "first")
+    second, _ = await joined(world, "second", OTHER_KEY)
     now = int(world.clock.now().timestamp())
-    machine = Principal("https://cloud.test", "sub", "vm")
-    names = {
-        name_principal(f"old-{number}"): Bar(f"old-{number}", now + number, host_id="gone")
-        for number in range(1, NAME_BARS_MAX)
-    }
-    bars = bars_of(fleet.state).update(Map(names)).set(machine, Bar("", 1, readmitted_at=2))
-    full = with_removals(fleet.state, replace(removals_of(fleet.state), bars=bars))
+    bars = [NameBar(f"old-{number}", number, "gone") for number in range(2, NAME_BARS_MAX)]
+    bars += [NameBar("revoked", 1, is_revoked=True), NameBar("ended", now, readmitted_at=now)]
+    state = with_removals(
+        fleet.state, replace(removals_of(fleet.state), name_bars=Map({bar.name: bar for bar in bars}))
+    )
+    dropped = []
 
-    after, _ = apply(full, DeleteHost("delete", now + NAME_BARS_MAX, host_id))
+    for host_id in (first, second):
+        before = name_bars_of(state)
+        state, _ = apply(state, DeleteHost(host_id, now, host_id))
+        dropped += set(before) - set(name_bars_of(state))
 
-    assert len(bars_of(after)) == NAME_BARS_MAX + 1
-    assert [name for name in ("revoked", "old-1", "old-2", "latest") if not bar_on_name(after, name)] == ["old-1"]
-    assert machine in bars_of(after)
-    require_room_for_bar(after, "")
+    assert dropped == ["ended", "old-2"]
+    assert bar_on_name(state, "second")

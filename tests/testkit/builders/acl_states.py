@@ -40,6 +40,7 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, BindingRule, Host, JWTConfig, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
+from caserver.server.state.stored.name_bar import SetNameBar
 
 NOW = 1_800_000_000
 ACCESSORS = ("a1", "a2", "a3")
@@ -147,6 +148,7 @@ COMMANDS: tuple[st.SearchStrategy[ACLCommand], ...] = (  # one for each type
     st.builds(DismissHost, _request_ids, _instants, _host_ids),
     st.builds(MarkDeparture, _request_ids, _instants, _host_ids, _instants),
     st.builds(AddBar, _request_ids, _instants, st.builds(Principal, _texts, _texts, _host_ids.filter(bool))),
+    st.builds(SetNameBar, _request_ids, _instants, _texts, st.booleans()),
     st.builds(Readmit, _request_ids, _instants, st.builds(Principal, _texts, _texts, _host_ids)),
 )
 

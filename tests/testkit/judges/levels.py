@@ -34,7 +34,6 @@ from caserver.server.state.machine import codec
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
-from caserver.server.state.machine.name_bars import name_principal
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
@@ -42,6 +41,7 @@ from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, NAME_BARS
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.stored.results import Refused
 from caserver.server.state.stored.revocation_commands import (
     BeginSteeredRevocation,
@@ -191,9 +191,10 @@ def _name_commands(state, name, at, chance):
         commands.EnsureHost(f"invite {name}", at, invited, *former),
         commands.SetHost(f"join {name}", at, joined, invited.credential, index),
         *chance.sample(endings, 2),
-        Readmit(f"readmit {name}", at, name_principal(wanted)),
+        SetNameBar(f"readmit {name}", at, wanted, is_barred=False),
+        SetNameBar(f"bar {name}", at, wanted, is_barred=True),
     ]
-    return story[: chance.choice((1, 3, 4, 5, 5))]
+    return story[: chance.choice((1, 3, 4, 5, 6))]
 
 
 def _holder_commands(state, name, at, chance):

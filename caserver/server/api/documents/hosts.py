@@ -89,7 +89,7 @@ class BarAnswer(Document, frozen=True, omit_defaults=True):
     readmit_time: Annotated[datetime | None, Meta(description="Only JWTs from before this time are still refused.")] = (
         None
     )
-    host_id: Annotated[str, Meta(description="Only for a barred name: the last host that had it.")] = ""
+    is_name: Annotated[bool, Meta(description="It refuses repeated invitations for this name, and no JWT.")] = False
 
 
 class MachineStringAnswer(Document, frozen=True):

@@ -14,8 +14,9 @@ from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, read_
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.api.handlers.hosts import ca_fingerprints, server_names
 from caserver.server.operations.login import BarName, BeginBar, Depart, EndBar
-from caserver.server.state.machine.removals import bars_of
+from caserver.server.state.machine.removals import bars_of, name_bars_of
 from caserver.server.state.stored.login import Bar, Principal
+from caserver.server.state.stored.name_bar import NameBar
 
 _NAME_MAX = 128  # characters of an unknown name in a message
 
@@ -51,15 +52,21 @@ async def leave(node: NodeView, call: Call) -> Reply:
 async def list_bars(node: NodeView, call: Call) -> Reply:
     """Return the machines and subjects whose JWTs are refused, and those that were readmitted."""
     acl = await read_acls(node, call)
-    wants_names = call.options.flag("names")  # programs of former releases take each item for a machine or subject
-    bars = sorted(bars_of(node.log.state).items())
-    listed = (_bar(principal, bar) for principal, bar in bars if wants_names or not bar.host_id)
-    return await list_reply(node, call, listed, acl)
+    listed = [_bar(principal, bar) for principal, bar in sorted(bars_of(node.log.state).items())]
+    if call.options.flag("names"):  # programs of former releases take each item for a machine or subject
+        listed += (_name_bar(bar) for _, bar in sorted(name_bars_of(node.log.state).items()))
+    return await list_reply(node, call, iter(listed), acl)
 
 
 def _bar(principal: Principal, bar: Bar) -> BarAnswer:
     ended = None if bar.readmitted_at is None else instant(bar.readmitted_at)
-    return BarAnswer(principal.id, bar.name, PrincipalAnswer.of(principal), instant(bar.at), ended, bar.host_id or "")
+    return BarAnswer(principal.id, bar.name, PrincipalAnswer.of(principal), instant(bar.at), ended)
+
+
+def _name_bar(bar: NameBar) -> BarAnswer:
+    ended = None if bar.readmitted_at is None else instant(bar.readmitted_at)
+    principal = PrincipalAnswer("(host name)", "name", bar.name)  # every item has one
+    return BarAnswer(bar.id, bar.name, principal, instant(bar.at), ended, is_name=True)
 
 
 async def create_bar(node: NodeView, call: Call) -> Reply:

@@ -45,14 +45,15 @@ from caserver.server.operations.request import Answer
 from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
-from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name, is_in_use, name_principal
+from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name, is_in_use
 from caserver.server.state.machine.removals import key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, EnsureHost, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD, TOKEN_LIFETIME, Contact, Host
-from caserver.server.state.stored.machine_commands import AddBar, DismissHost
+from caserver.server.state.stored.machine_commands import DismissHost
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.name_bar import NameBar, SetNameBar
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
 from caserver.server.state.views.hosts import check_name, find_host
 
@@ -137,7 +138,7 @@ class Hosts:
             )
             raise Conflict(f'a host or an invitation has the name "{named[0].name}"; first run: {remedy}')
         check_name(state.acl, request.name, "")
-        return AddBar(caller.request_id, self._writes.now, name_principal(request.name))
+        return SetNameBar(caller.request_id, self._writes.now, request.name, is_barred=True)
 
     def _update(self, state: CAState, caller: Caller, request: UpdateHost) -> ACLCommand:
         host = known = find_host(state.acl, request.host)
@@ -253,7 +254,7 @@ class Hosts:
 def _ensurable(state: CAState, name: str) -> Host | None:
     """Return the host or join token with this name, if there is one. Conflict if a repeated invitation must not touch it."""
     if (bar := bar_on_name(state, name)) is not None:
-        fate = "revoked" if bar.is_revoked else "revoked, deleted or renamed"
+        fate = "revoked" if isinstance(bar, NameBar) and bar.is_revoked else "revoked, deleted or renamed"
         raise Conflict(
             f'the name "{bar.name}" is barred, because its host was {fate} at {format_time(bar.at)}; '
             f"if no thief has that machine, run: caserver readmit {bar.name}"

@@ -9,7 +9,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.errors import Conflict, InvalidRequest, RateLimited
-from caserver.server.state.machine.removals import BARS_MAX, bars_of
+from caserver.server.state.machine.removals import BARS_MAX, barred_in, bars_of
 from caserver.server.state.stored.acl import TOKENS_RESERVED, ACLState, Token, host_token_size, stored_size
 from caserver.server.state.stored.commands import (
     ACLCommand,
@@ -60,7 +60,7 @@ def surplus(acl: ACLState, host_id: str) -> Token | None:
 
 def require_room_for_bar(state: CAState, remedy: str) -> None:
     """Raise Conflict if no further bar fits. A revocation does not ask, because it must always work."""
-    if sum(bar.readmitted_at is None and not bar.host_id for bar in bars_of(state).values()) >= BARS_MAX:
+    if len(barred_in(bars_of(state))) >= BARS_MAX:
         raise Conflict(f"{BARS_MAX} machines and subjects are barred, which is the limit; {remedy}")
 
 

@@ -15,11 +15,12 @@ from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.writes import WriteHandlers
 from caserver.server.operations.login import BeginBar, Depart, EndBar
 from caserver.server.state.machine.host_ends import kept_for
-from caserver.server.state.machine.removals import bars_of
+from caserver.server.state.machine.removals import bars_of, name_bars_of
 from caserver.server.state.stored.commands import ACLCommand
 from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.machine_commands import AddBar, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.views.contacts import is_shared
 
 
@@ -68,6 +69,8 @@ class Presence:
         return AddBar(caller.request_id, self._writes.now, principal)
 
     def _readmit(self, state: CAState, caller: Caller, request: EndBar) -> ACLCommand:
+        if bar := next((bar for bar in name_bars_of(state).values() if bar.id == request.bar_id), None):
+            return SetNameBar(caller.request_id, self._writes.now, bar.name, is_barred=False)
         principal = next((each for each in bars_of(state) if each.id == request.bar_id), None)
         if principal is None:
             raise NotFound("no barred machine or subject has this ID; `caserver barred` lists them")

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from caserver.server.state.machine.bars import apply_bar, is_barred, with_bar
 from caserver.server.state.machine.grants_apply import refuse_taken, with_host_change
 from caserver.server.state.machine.ledger import without
-from caserver.server.state.machine.name_bars import refuse_name, with_lost_name
+from caserver.server.state.machine.name_bars import apply_name_bar, refuse_name, with_lost_name
 from caserver.server.state.machine.removals import (
     bar_host,
     key_conflict,
@@ -59,6 +59,7 @@ from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS
 from caserver.server.state.stored.login import HOST_METHOD, AuthMethod, Bar, BindingRule, Host
 from caserver.server.state.stored.machine_commands import DismissHost, MarkDeparture
 from caserver.server.state.stored.model import CAState, Index, RequestRecord
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
 MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other results are IDs, which have no space
@@ -77,6 +78,8 @@ def apply_acl(state: CAState, command: ACLCommand) -> Step:
         return _initialize(state, command)
     if isinstance(command, BarCommand):
         return apply_bar(state, command)
+    if isinstance(command, SetNameBar):
+        return apply_name_bar(state, command)
     index = state.next_index
     changed = refuse_duplicate(state, command.request_id) or _changed(state, command, index)
     if isinstance(changed, Refused):

@@ -10,12 +10,10 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from caserver.server.state.machine.name_bars import name_principal, with_named_bar
 from caserver.server.state.machine.removals import bars_of, removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.stored.acl import ACLState, Token, with_tokens
 from caserver.server.state.stored.commands import BarCommand
-from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
 from caserver.server.state.stored.login import SUBJECT_CLAIM, Bar, Principal
 from caserver.server.state.stored.machine_commands import AddBar
 from caserver.server.state.stored.model import CAState, RequestRecord
@@ -44,9 +42,7 @@ def apply_bar(state: CAState, command: BarCommand) -> tuple[CAState, Result]:
     principal, known = command.principal, bars_of(state).get(command.principal)
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
-    if isinstance(command, AddBar) and state.level >= NAME_BARS_LEVEL and principal == name_principal(principal.value):
-        after = with_named_bar(state, principal.value, command.at)
-    elif isinstance(command, AddBar):
+    if isinstance(command, AddBar):
         if (refusal := refuse_bar(state, principal)) is not None:
             return state, refusal
         after = with_bar(state, principal, Bar(known.name if known else "", command.at))

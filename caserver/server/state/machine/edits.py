@@ -15,6 +15,7 @@ from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.edits import EDITS_MAX, Edits
 from caserver.server.state.stored.machine_commands import DismissHost, Readmit
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.name_bar import SetNameBar
 
 EDITS_LEVEL = 4
 
@@ -116,6 +117,8 @@ def _of_services(command: Command) -> Iterator[str]:
             yield f"grant/{service}"
         case Readmit(principal=principal):
             yield f"bar/{principal.id}"
+        case SetNameBar(name=name, is_barred=False):
+            yield f"bar/{name.lower()}"
         case commands.SetDenied(service=service):
             yield f"denial/{service}"
         case commands.AddPartner() | commands.SetPartnerServices() | commands.RemovePartner():

@@ -3,34 +3,32 @@
 A playbook invites each host of its inventory that the cluster lacks. So without a bar, its next run would undo a revocation.
 A name is barred whenever a joined host loses it, because a revocation may come too late to see the name: an operator deletes
 all stolen hosts but one, and a thief may rename the stolen host.
-
-These bars are in the same table as those of machines. So they are listed, ended and restored in the same way.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
-from caserver.server.state.machine.removals import bars_of, removals_of, with_removals
+from caserver.server.state.machine.removals import bars_of, name_bars_of, removals_of, with_removals
+from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
 from caserver.server.state.stored.commands import EnsureHost
 from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
-from caserver.server.state.stored.login import Bar, Host, Principal
-from caserver.server.state.stored.model import CAState
-from caserver.server.state.stored.results import Reason, Refused
-
-_UNKNOWN_HOST = "unknown"
-
-
-def name_principal(name: str) -> Principal:
-    """Return the key of the bar on a name. Names that differ only in case are the same."""
-    return Principal("(host name)", "name", name.lower())
+from caserver.server.state.stored.login import Bar, Host
+from caserver.server.state.stored.model import CAState, RequestRecord
+from caserver.server.state.stored.name_bar import NameBar, SetNameBar
+from caserver.server.state.stored.results import Applied, Reason, Refused, Result
 
 
-def bar_on_name(state: CAState, name: str) -> Bar | None:
+def bar_on_name(state: CAState, name: str) -> NameBar | Bar | None:
     """Return the bar in force on this name, or on the machine that had it."""
     wanted = name.lower()
-    found = (bar for bar in bars_of(state).values() if bar.readmitted_at is None and bar.name.lower() == wanted)
-    return max(found, key=lambda bar: bar.at, default=None)
+    own = name_bars_of(state).get(wanted)
+    if own is not None and own.readmitted_at is None:
+        return own
+    machines = (bar for bar in bars_of(state).values() if bar.readmitted_at is None and bar.name.lower() == wanted)
+    return max(machines, key=lambda bar: bar.at, default=None)
 
 
 def has_lasting_name(state: CAState, host: Host) -> bool:
@@ -42,20 +40,19 @@ def with_lost_name(state: CAState, host: Host, at: int, *, may_return: bool = Fa
     """Bar the name that a host has lost. With ``may_return``, store an ended bar, which a revocation of the host renews."""
     if not (host.name and has_lasting_name(state, host)):
         return state
-    principal = name_principal(host.name)
-    known = bars_of(state).get(principal)
+    known = name_bars_of(state).get(host.name.lower())
     if known is not None and known.readmitted_at is None:  # only a readmission ends it
-        return _with_bars(state, {principal: replace(known, host_id=host.id)})
-    return _with_bars(state, {principal: Bar(host.name, at, at if may_return else None, host.id)})
+        return _with_bars(state, [replace(known, host_id=host.id)])
+    return _with_bars(state, [NameBar(host.name, at, host.id, readmitted_at=at if may_return else None)])
 
 
 def with_revoked_names(state: CAState, host_id: str, at: int) -> CAState:
     """Bar all former names of a stolen host. An ended bar stays so if another host has joined with its name."""
-    revoked = {
-        principal: replace(bar, at=at, readmitted_at=None, is_revoked=True)
-        for principal, bar in bars_of(state).items()
+    revoked = [
+        NameBar(bar.name, at, host_id, is_revoked=True)
+        for bar in name_bars_of(state).values()
         if bar.host_id == host_id and (bar.readmitted_at is None or not is_in_use(state, bar.name))
-    }
+    ]
     return _with_bars(state, revoked) if revoked else state
 
 
@@ -74,12 +71,25 @@ def is_in_use(state: CAState, name: str) -> bool:
     return any(host.expires_at is None for host in state.acl.hosts_named(name))
 
 
-def with_named_bar(state: CAState, name: str, at: int) -> CAState:
-    """Bar a name at the request of an operator, who knows of a host that the state does not."""
-    known = bars_of(state).get(name_principal(name))
-    host_id = known.host_id if known else _UNKNOWN_HOST
-    return _with_bars(state, {name_principal(name): Bar(name, at, None, host_id, is_revoked=True)})
+def apply_name_bar(state: CAState, command: SetNameBar) -> tuple[CAState, Result]:
+    """Set or end a bar at the request of an operator, who may know of a host that the state does not."""
+    known = name_bars_of(state).get(command.name.lower())
+    if (refusal := refuse_duplicate(state, command.request_id)) is not None:
+        return state, refusal
+    if command.is_barred and state.acl.hosts_named(command.name):  # a bar alone would leave the thief that host
+        return state, Refused(Reason.STALE_INDEX, "a host has the name")
+    if command.is_barred:
+        bar = NameBar(command.name, command.at, known.host_id if known else "", is_revoked=True)
+    elif known is None:
+        return state, Refused(Reason.NO_SUCH_LOGIN, command.name)
+    else:
+        bar = replace(known, readmitted_at=command.at)
+    index = state.next_index
+    requests = with_request(state, command.request_id, RequestRecord(command.at, index, bar.id))
+    after = _with_bars(state, [bar])
+    return replace(after, index=index, acl=replace(after.acl, index=index), requests=requests), Applied(index)
 
 
-def _with_bars(state: CAState, bars: dict[Principal, Bar]) -> CAState:
-    return with_removals(state, replace(removals_of(state), bars=bars_of(state).update(bars)))
+def _with_bars(state: CAState, bars: Iterable[NameBar]) -> CAState:
+    names = name_bars_of(state).update({bar.name.lower(): bar for bar in bars})
+    return with_removals(state, replace(removals_of(state), name_bars=names))

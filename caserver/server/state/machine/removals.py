@@ -24,6 +24,7 @@ from caserver.server.state.stored.acl import INITIAL_DESCRIPTION, Token
 from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS_LEVEL
 from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
+from caserver.server.state.stored.name_bar import NameBar
 
 T = TypeVar("T")
 K = TypeVar("K", str, int)
@@ -37,7 +38,7 @@ HOSTS_MAX = 10_000
 INITIAL_TOKENS_MAX = 100
 REVOKED_TOKENS_MAX = 10_000
 LEAF_KEYS_MAX = 50_000
-BARS_MAX = 10_000  # of machines and subjects; only a revocation adds more
+BARS_MAX = 10_000  # only a revocation adds more
 NAME_BARS_MAX = 10_000
 _JOIN_TOKEN_LIFE_MAX = 24 * HOUR
 
@@ -48,12 +49,17 @@ def removals_of(state: CAState) -> Removals:
 
 
 def bars_of(state: CAState) -> Map[Principal, Bar]:
-    """Return the barred machines, subjects and names, and the readmitted ones."""
+    """Return the barred machines and subjects, and the readmitted ones."""
     return (state.removals and state.removals.bars) or Map()
 
 
+def name_bars_of(state: CAState) -> Map[str, NameBar]:
+    """Return the barred names of hosts and the readmitted ones, by the name in lower case."""
+    return (state.removals and state.removals.name_bars) or Map()
+
+
 def barred_in(bars: Mapping[Principal, Bar]) -> set[Principal]:
-    """Return the machines, subjects and names that were not readmitted."""
+    """Return the machines and subjects that were not readmitted."""
     return {principal for principal, bar in bars.items() if bar.readmitted_at is None}
 
 
@@ -64,14 +70,9 @@ def merged_bars(state: CAState, snapshot: CAState) -> Map[Principal, Bar]:
         {
             principal: saved
             for principal, saved in bars_of(snapshot).items()
-            if (own := present.get(principal)) is None or (own.readmitted_at is not None and _is_newer(saved, own))
+            if (own := present.get(principal)) is None or (own.readmitted_at is not None and own.at < saved.at)
         }
     )
-
-
-def _is_newer(saved: Bar, own: Bar) -> bool:
-    """A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host."""
-    return own.at < saved.at or bool(saved.is_revoked and not own.is_revoked and saved.host_id == own.host_id)
 
 
 def with_removals(state: CAState, removals: Removals) -> CAState:
@@ -321,24 +322,19 @@ def _latest_leaf_keys(keys: Map[int, int] | UnsetType, _update: _Update) -> Map[
 
 
 def _bounded_bars(bars: Map[Principal, Bar] | UnsetType, _update: _Update) -> Map[Principal, Bar] | UnsetType:
-    """Drop the oldest readmissions. The bar of a machine or subject is never forgotten.
-
-    Names have a limit of their own. Those of revoked hosts go last, so that routine deletions never displace them.
-    """
-    if not bars or len(bars) <= min(BARS_MAX, NAME_BARS_MAX):
+    """Drop the oldest readmissions. A bar itself is never forgotten."""
+    if not bars or len(bars) <= BARS_MAX:
         return bars
-    names = [
-        ((bar.readmitted_at is None, bool(bar.is_revoked), bar.at), principal)
-        for principal, bar in bars.items()
-        if bar.host_id
-    ]
-    ended = (
-        (bar.readmitted_at, principal)
-        for principal, bar in bars.items()
-        if bar.readmitted_at is not None and not bar.host_id
-    )
-    dropped = (*nsmallest(len(names) - NAME_BARS_MAX, names), *nsmallest(len(bars) - len(names) - BARS_MAX, ended))
-    return without(bars, [principal for _, principal in dropped])
+    ended = ((bar.readmitted_at, principal) for principal, bar in bars.items() if bar.readmitted_at is not None)
+    return without(bars, [principal for _, principal in nsmallest(len(bars) - BARS_MAX, ended)])
+
+
+def _bounded_name_bars(bars: Map[str, NameBar] | UnsetType, _update: _Update) -> Map[str, NameBar] | UnsetType:
+    """Drop ended bars first, and those of revoked hosts last, so that routine deletions never displace them."""
+    if not bars or len(bars) <= NAME_BARS_MAX:
+        return bars
+    ranked = ((bar.readmitted_at is None, bar.is_revoked, bar.at, name) for name, bar in bars.items())
+    return without(bars, [name for *_, name in nsmallest(len(bars) - NAME_BARS_MAX, ranked)])
 
 
 def _bounded_roots(roots: tuple[BarredRoot, ...], update: _Update) -> tuple[BarredRoot, ...]:
@@ -406,6 +402,21 @@ def _all_entries(saved: Map[K, int] | UnsetType, present: Map[K, int] | UnsetTyp
 
 def _later_instant(saved: int, present: int, _merge: _Merge) -> int:
     return max(saved, present)
+
+
+def _merged_name_bars(_saved: object, _present: object, merge: _Merge) -> Map[str, NameBar]:
+    """As for machines, only the cluster's own readmission ends a bar."""
+    present = name_bars_of(merge.cluster)
+    saved = name_bars_of(merge.snapshot)
+    return present.update({name: bar for name, bar in saved.items() if _outranks(bar, present.get(name))})
+
+
+def _outranks(saved: NameBar, own: NameBar | None) -> bool:
+    """A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host."""
+    if own is None:
+        return True
+    is_unknown_revocation = saved.is_revoked and not own.is_revoked and saved.host_id == own.host_id
+    return own.readmitted_at is not None and (own.at < saved.at or is_unknown_revocation)
 
 
 def _merged_histories(_saved: object, _present: object, merge: _Merge) -> tuple[GivenRoot, ...]:
@@ -486,6 +497,7 @@ KINDS: Mapping[str, Kind] = {
     "revoked_tokens": Kind(limit=_latest(REVOKED_TOKENS_MAX), merge=_all_items),
     "leaf_keys": Kind(limit=_latest_leaf_keys, merge=_all_entries),
     "bars": Kind(limit=_bounded_bars, merge=lambda _saved, _present, merge: merged_bars(merge.cluster, merge.snapshot)),
+    "name_bars": Kind(limit=_bounded_name_bars, merge=_merged_name_bars),
 }
 require_rows("KINDS", declared=Removals.__struct_fields__, rows=KINDS)
 _OPTIONAL = frozenset(name for name in KINDS if getattr(Removals(), name) is UNSET)

@@ -32,6 +32,7 @@ from caserver.server.state.stored.model import (
     ServiceGrant,
     StoredConfiguration,
 )
+from caserver.server.state.stored.name_bar import SetNameBar
 from caserver.server.state.stored.revocation_commands import BeginRevocation as BeginRevocation  # noqa: PLC0414
 from caserver.server.state.stored.revocation_commands import EndRevocation as EndRevocation  # noqa: PLC0414
 from caserver.server.state.stored.revocation_commands import HolderCommand, RevocationCommand
@@ -543,6 +544,7 @@ ACLCommand = (
     | DeletePolicy
     | LoginCommand
     | BarCommand
+    | SetNameBar
 )
 
 Command = (

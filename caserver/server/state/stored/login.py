@@ -102,16 +102,11 @@ class Principal(Value, frozen=True, array_like=True, order=True, gc=False):
 
 
 class Bar(Value, frozen=True, gc=False):
-    """The refusal of a principal's JWTs. After a readmission, it still refuses the earlier JWTs, which a thief may have.
-
-    A bar with ``host_id`` refuses a name instead: see ``state.machine.name_bars``.
-    """
+    """The refusal of a principal's JWTs. After a readmission, it still refuses the earlier JWTs, which a thief may have."""
 
     name: str  # of the host that the machine was; empty for the subject of a login
     at: int
     readmitted_at: int | None = None
-    host_id: str | UnsetType = UNSET  # the last host with this name; level 5, as is the next one
-    is_revoked: bool | UnsetType = UNSET  # a revocation has named that host
 
 
 class Contact(Value, frozen=True, array_like=True, gc=False):

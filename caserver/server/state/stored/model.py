@@ -19,6 +19,7 @@ from caserver.server.state.stored.holders import Course, Dismissal, LastFailure,
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 from caserver.server.state.stored.login import Bar, Claim, Principal
+from caserver.server.state.stored.name_bar import NameBar
 from caserver.server.state.stored.sealed import Sealed
 from caserver.server.state.stored.value import Value
 
@@ -283,7 +284,8 @@ class Removals(Value, frozen=True):
     old_roots: tuple[RootID, ...] | UnsetType = UNSET  # withdrawn roots beyond the limit of ``roots``; level 3
     given_roots: tuple[GivenRoot, ...] | UnsetType = UNSET  # level 3
     destroyed_keys: tuple[str, ...] | UnsetType = UNSET  # labels in a device, latest last; level 3
-    bars: Map[Principal, Bar] | UnsetType = UNSET  # refused machines and subjects; level 4. Also names; level 5
+    bars: Map[Principal, Bar] | UnsetType = UNSET  # machines and subjects whose JWTs are refused; level 4
+    name_bars: Map[str, NameBar] | UnsetType = UNSET  # by the name in lower case; level 5
 
 
 class Stolen(Value, frozen=True):

@@ -15,7 +15,7 @@ from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.removals import barred_in, bars_of, predates_removal
+from caserver.server.state.machine.removals import barred_in, bars_of, name_bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.custody import Keeper
@@ -310,6 +310,16 @@ def _bar_warnings(before: CAState, after: CAState) -> Iterator[Note]:
             f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar",
             names=names,
         )
+    if names := sorted(_barred_names(after) - _barred_names(before)):
+        yield Note(
+            NoteCode.BARS_RETURN,
+            f"the snapshot bars these names of hosts: {first_few(names)}; `caserver readmit` ends a bar",
+            names=names,
+        )
+
+
+def _barred_names(state: CAState) -> set[str]:
+    return {name for name, bar in name_bars_of(state).items() if bar.readmitted_at is None}
 
 
 def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[Note]:

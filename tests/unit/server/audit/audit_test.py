@@ -231,6 +231,7 @@ async def test_every_command_except_routine_is_written_by_its_name() -> None:
         "DismissHost",
         "MarkDeparture",
         "Readmit",
+        "SetNameBar",
         "DeletePolicy",
         "DeleteToken",
         "DistrustRoot",

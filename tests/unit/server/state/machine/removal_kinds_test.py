@@ -97,7 +97,7 @@ def test_a_removed_object_stays_away_after_two_restores():
 # The roots and the bars have their own limits and tests. Only a restore adds used join tokens, and it drops the expired ones.
 @pytest.mark.quick(cases=3)
 @pytest.mark.parametrize(
-    "kind", sorted(KINDS.keys() - {"roots", "given_roots", "bars", "hosts_since", "used_join_tokens"})
+    "kind", sorted(KINDS.keys() - {"roots", "given_roots", "bars", "name_bars", "hosts_since", "used_join_tokens"})
 )
 def test_a_limit_keeps_the_latest_removals(kind):
     example = Examples().of(Removals)

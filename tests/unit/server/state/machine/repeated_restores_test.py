@@ -17,6 +17,7 @@ from caserver.server.state.stored.commands import (
 )
 from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import BarredRoot, GivenRoot, PendingKey, Removals
+from caserver.server.state.stored.name_bar import NameBar
 from tests.testkit.builders.acl_states import token
 from tests.testkit.builders.states import DAY, NOW, ROOT_IDS, applied, initialized, rotated
 
@@ -36,6 +37,7 @@ MEMORY = Removals(
     destroyed_keys=("label",),
     old_roots=("old root",),
     bars=Map({Principal("issuer", "sub", "subject"): Bar("", NOW)}),
+    name_bars=Map({"web-1": NameBar("Web-1", NOW, "host")}),
     given_roots=(GivenRoot("given", "PEM of that root", ("PEM below it",), spent=("PEM below it",), returns=1),),
 )
 
