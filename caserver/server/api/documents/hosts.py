@@ -145,11 +145,9 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         tuple[str, ...], Meta(description="In lists: its services in whose programs nobody has seen the roots.")
     ] = ()
     confirmed: Annotated[
-        tuple[str, ...], Meta(description="In the status: its services whose programs use the present roots and leaf.")
+        tuple[str, ...], Meta(description="In lists: its services whose programs use the present roots and leaf.")
     ] = ()
-    written: Annotated[
-        tuple[str, ...], Meta(description="In the status: its services that have them only in files.")
-    ] = ()
+    written: Annotated[tuple[str, ...], Meta(description="In lists: its services that have them only in files.")] = ()
 
     @classmethod
     def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:

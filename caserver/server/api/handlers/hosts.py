@@ -134,6 +134,9 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     seen = survey.presence_of(host, epoch_seconds(node.clock))
     as_holder = node.surveyor.last_contact(host.id)
     contact = max(host.proved_at, seen.last_at, as_holder)
+    problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
+    in_effect = node.surveyor.in_effect(host.id)  # the absence of a problem does not show that a host has reported
+    fine = sorted(in_effect.keys() - {problem.service for problem in problems})
     return replace(
         HostAnswer.of(host),
         last_contact=instant(contact) if contact else None,
@@ -141,16 +144,10 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         lacks_leaf=seen.presence is Presence.CONNECTED and not as_holder,
         unverified=tuple(sorted(node.surveyor.unverified(host.id))),
         away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
-        problems=Straggler.all_of(survey, survey.by_host.get(host.id, ())),
+        problems=problems,
+        confirmed=tuple(service for service in fine if in_effect[service]),
+        written=tuple(service for service in fine if not in_effect[service]),
     )
-
-
-def _with_reports(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
-    """Add the services without a problem, too. The absence of a problem alone does not show that a host has reported."""
-    listed, in_effect = _listed(node, survey, host), node.surveyor.in_effect(host.id)
-    fine = sorted(in_effect.keys() - {each.service for each in listed.problems})
-    confirmed = tuple(each for each in fine if in_effect[each])
-    return replace(listed, confirmed=confirmed, written=tuple(each for each in fine if not in_effect[each]))
 
 
 async def get_hosts_status(node: NodeView, call: Call) -> Reply:
@@ -196,7 +193,7 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
         unknown=counts["unknown"],
         failing=len(failing),
         matched=len(found),
-        hosts=tuple(_with_reports(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
+        hosts=tuple(_listed(node, survey, acl.hosts[each[-1]]) for each in nsmallest(LISTED, found)),
     )
 
 
