@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import cast
@@ -25,6 +25,10 @@ from caserver.errors import ErrorCode
 # In the order of their writes. A service may need a new setting of the CA, and policies decide the caller's access.
 KINDS: tuple[Kind[OfAnyKind, OfAnyKind], ...] = (CASettings(), Services(), JWTIssuer(), AuthMethods(), Policies())
 _FILE_MAX = 32 << 20  # bytes; enough for the export of a cluster at its limits
+# Keys that show the file of a program.
+OF_SERVERS = frozenset({"data_dir", "peer", "connect"})
+OF_WORKLOADS = frozenset({"workload", "servers", "join_file", "state_dir"})
+_OF_PROGRAMS = OF_SERVERS | OF_WORKLOADS
 # Blocks that people may expect. A file that is applied again must not let a revoked host or a thief back in.
 _NEVER = {
     "host": "caserver invite",
@@ -82,7 +86,7 @@ def _differences(
         wanted = kind.wanted(declared, present.value)
         if wanted != present.value:
             yield Difference(name, present, wanted, declared)
-    yield from (Difference(name, stored[name], None, None) for name in names.values() if kind.is_named)
+    yield from (Difference(name, stored[name], None, None) for name in sorted(names.values()) if kind.is_named)
 
 
 def read_mesh(paths: Sequence[str]) -> Mesh:
@@ -103,11 +107,11 @@ def read_mesh(paths: Sequence[str]) -> Mesh:
     return mesh
 
 
-def declares_mesh(paths: Sequence[str], *, unless: Collection[str]) -> bool:
-    """Return whether files have blocks of a mesh, and none of the keys in ``unless``."""
+def declares_mesh(paths: Sequence[str]) -> bool:
+    """Return whether files have blocks of a mesh, and no key of a program."""
     documents = _documents(paths, Settings(Keys((), (), ())))
     keys = {key for document in documents for key, value in document.values.items() if not _is_of_consul(key, value)}
-    return keys.isdisjoint(unless) and any(fold(kind.key) in map(fold, keys) for kind in KINDS)
+    return keys.isdisjoint(_OF_PROGRAMS) and any(fold(kind.key) in map(fold, keys) for kind in KINDS)
 
 
 def _is_of_consul(key: str, value: object) -> bool:
@@ -126,6 +130,11 @@ def _documents(paths: Sequence[str], listing: Settings) -> list[Document]:
 
 def _read_file(mesh: Mesh, top: Block) -> bool:
     """Add the objects of a file, and return whether it declares any kind."""
+    if foreign := sorted(top.values.keys() & _OF_PROGRAMS):  # each of its other keys would be a fault, too
+        top.fault(
+            foreign[0], "is a setting of a server or workload agent", "give a file as `caserver export` prints it"
+        )
+        return True
     tables = [(kind, table) for kind in KINDS for table in top.repeated(kind.key)]
     for kind, table in tables:
         known = mesh.declarations.setdefault(kind.key, {})

@@ -13,6 +13,7 @@ from caserver.cli.apply.hcl import Table
 from caserver.cli.apply.plan import Declared, Difference, Kind, Plan, Write, without_defaults
 from caserver.cli.apply.token_access import Policy, TokenAccess
 from caserver.cli.calls import routes
+from caserver.common.text.quoting import first_few
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.api.route import LARGE_BODY_MAX
 from caserver.server.authority.access.tokens import check_description, check_policy_name
@@ -84,6 +85,11 @@ class Policies(Kind[Policy, Policy]):
                 plan.refusals.append((change.title, reason))
             plan.writes.append(Write(change, partial(_write, plan.cluster, difference)))
         plan.access += tokens.changes(done)
+        deleted = (found for found in differences if found.wanted is None)
+        if used := [found.name for found in deleted if tokens.tokens_with(found.stored.id)]:
+            plan.warnings.append(
+                f"tokens lose these policies for good, even if a later run creates them again: {first_few(used)}"
+            )
 
 
 def _edit(difference: _Difference) -> dict[str, Policy | None]:

@@ -15,6 +15,7 @@ from caserver.cli.frame.flags import DRY_RUN, CommandFailed, Parsed, UsageError
 from caserver.cli.printers import progress
 from caserver.cli.printers.output import as_json, complain, listed_faults, say, say_now, warning
 from caserver.cli.printers.results import conclude
+from caserver.cli.printers.streams import OutputFailed
 from caserver.common.text.fields import FaultyConfig
 from caserver.common.text.quoting import first_few
 
@@ -37,6 +38,9 @@ def apply(parsed: Parsed, environ: Mapping[str, str]) -> int:
     run = _Run(parsed, environ)
     try:
         return run.apply()
+    except (BrokenPipeError, OutputFailed):
+        complain(f"Stopped, because the output cannot be written. {run.progress()}")
+        raise
     except BaseException as exc:
         run.error = str(exc) or "The run was interrupted."
         raise
@@ -85,11 +89,22 @@ class _Run:
         members = report.plan_document(plan, {write.change for write in plan.writes[self._written :]}) if plan else {}
         return {"Changed": has_changed, "DryRun": self._is_dry, **members, "Error": self.error}
 
+    def progress(self) -> str:
+        """Return a sentence with the number of complete changes."""
+        writes = self._plan.writes if self._plan else []
+        planned = {write.change for write in writes}
+        left = {write.change for write in writes[self._written :]}
+        return f"{len(planned) - len(left)} of {len(planned)} changes are complete."
+
     def _read(self) -> Mesh:
         mesh = read_mesh(self._parsed.arguments)
         if mesh.gaps and self._parsed.switch("prune"):
             remedy = "To delete all objects of a kind, declare the kind with an empty block, such as: policy {}"
             heading = "Nothing has changed, because -prune would delete the objects of an emptied or skipped file:"
+            raise CommandFailed("\n    ".join([heading, *mesh.gaps]) + f"\n{remedy}")
+        if not mesh.declarations:  # a pipeline would pass without comparing anything
+            heading = "Nothing has changed, because nothing is declared:"
+            remedy = "`caserver export` prints a file to begin with."
             raise CommandFailed("\n    ".join([heading, *mesh.gaps]) + f"\n{remedy}")
         return mesh
 
@@ -104,16 +119,14 @@ class _Run:
                 warnings = write.send() or ()
             except CommandFailed as exc:
                 self._is_in_doubt = exc.__cause__ is not None and not is_refusal(exc)
-                raise CommandFailed(f"Stopped at {write.change.title}: {exc.message}\n{self._so_far(plan)}") from exc
+                raise CommandFailed(
+                    f"Stopped at {write.change.title}: {exc.message}\n{self.progress()} {_AGAIN}"
+                ) from exc
             self._is_in_doubt = False
             self._written += 1
             for text in (text for text in warnings if text not in plan.warnings):
                 plan.warnings.append(text)
                 complain(warning(report.sentences([text])[0]))
-
-    def _so_far(self, plan: Plan) -> str:
-        left = {write.change for write in plan.writes[self._written :]}
-        return f"{len(plan.changes) - len(left)} of {len(plan.changes)} changes are complete. {_AGAIN}"
 
     def _verify(self, mesh: Mesh) -> None:
         """Read the cluster again: a condition protects only the objects that were written."""

@@ -47,6 +47,7 @@ class Service(NamedTuple):
 
 
 _NO_GRANT = Grant()
+_LONGEST = "8760h"  # that any cluster can have as LeafCertTTL
 _RIVALS = (NoteCode.NAME_SHARED, NoteCode.NAME_STILL_IN_USE)
 _SHARE = "remove the name there, and wait until those leaves have expired; or set shared = true if each may pose as the other"
 _Difference = Difference[Service, Grant]
@@ -67,6 +68,8 @@ class Services(Kind[Service, Grant]):
         ttl = block.fields.duration("ttl", 0)
         with block.checking("ttl"):
             check_ttl(ttl)
+        if ttl > go_duration(_LONGEST):
+            block.fault("ttl", f"{short_duration(ttl)} is too long", f"use at most {_LONGEST}")
         key_type = block.fields.text("key_type", one_of=LEAF_KEY_TYPES) or ""
         shared = block.fields.flag("shared")
         block.finish()
@@ -88,10 +91,10 @@ class Services(Kind[Service, Grant]):
 
     def warnings_alone(self, declarations: Declarations) -> Iterator[str]:
         """Warn of grants against the settings of the CA. They are no faults, because a grant outlasts a change of settings."""
-        settings = effective({"LeafCertTTL": "8760h"}, declarations)
+        settings = effective({"LeafCertTTL": _LONGEST}, declarations)
         for service in declarations[self.key].values():
             for key, problem in _conflicts(service.name, _NO_GRANT, service.value.grant, settings):
-                yield f"{service.block.origin}: {key}: {problem}; a cluster that lacks this grant refuses it"
+                yield f"{service.block.origin}: {key}: {problem}; `caserver apply` refuses this, unless the cluster has it already"
 
     def stored(self, cluster: Cluster) -> dict[str, Stored[Grant]]:
         """Read all grants with one request."""

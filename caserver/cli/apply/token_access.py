@@ -57,6 +57,7 @@ class TokenAccess:
     def __init__(self, cluster: Cluster, policies: ByID) -> None:
         self._cluster = cluster
         self._policies = {**policies, MANAGEMENT_ID: Policy("", MANAGEMENT_RULES)}
+        self._tokens: dict[str, list[TokenAnswer]] = {}  # by policy ID
 
     @cached_property
     def _caller(self) -> TokenAnswer:
@@ -79,9 +80,15 @@ class TokenAccess:
             f'{shift.resource} = "{shift.before}"' for shift in shifts if shift.is_loss and shift.resource in _FOR_APPLY
         )
 
+    def tokens_with(self, policy_id: str) -> list[TokenAnswer]:
+        """Return the tokens that have a policy."""
+        if policy_id not in self._tokens:
+            self._tokens[policy_id] = self._cluster.read(routes.GET_ACL_TOKENS, {"policy": policy_id})
+        return self._tokens[policy_id]
+
     def changes(self, edits: ByID) -> Iterator[Access]:
         """Yield what each token of the edited policies gains and loses."""
-        lists = (self._cluster.read(routes.GET_ACL_TOKENS, {"policy": policy_id}) for policy_id in edits)
+        lists = map(self.tokens_with, edits)
         for token in {token["AccessorID"]: token for tokens in lists for token in tokens}.values():
             for shift in self._shifts(token, edits):
                 what = f"access to {shift.resource}: {shift.before} -> {shift.after}"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 
-from caserver.cli.apply.mesh import declares_mesh, read_mesh
+from caserver.cli.apply.mesh import OF_SERVERS, OF_WORKLOADS, declares_mesh, read_mesh
 from caserver.cli.calls.api import client_settings
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
@@ -17,8 +17,10 @@ from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings
 from caserver.server.config.device_settings import missing_parts
 
-_OF_SERVERS = {"data_dir", "peer", "connect"}  # keys
-_OF_WORKLOADS = {"workload", "servers", "join_file", "state_dir"}
+_GUESS = (
+    "Note: no key shows the kind of these files, so they were checked as those of a server. "
+    "For a file that declares the mesh, run: caserver apply -dry-run FILE"
+)
 
 
 def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -43,10 +45,12 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     except InvalidConfig:
         paths = [*parsed.texts("config-file"), *parsed.arguments]
         again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
-        if declares_mesh(again, unless=_OF_SERVERS | _OF_WORKLOADS):
+        if declares_mesh(again):
             return read_mesh(paths).warnings_alone()
         keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
-        if keys & _OF_SERVERS or not keys & _OF_WORKLOADS:
+        if again and not keys & (OF_SERVERS | OF_WORKLOADS):
+            complain(_GUESS)
+        if keys & OF_SERVERS or not keys & OF_WORKLOADS:
             raise
     else:
         return [*config.warnings, *missing_parts(config.connect.pkcs11, config.connect.ca_provider)]

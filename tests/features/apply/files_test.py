@@ -194,3 +194,18 @@ def test_the_file_of_a_server_with_a_service_of_consul_is_no_mesh(validate):
 
 def test_a_service_of_consul_does_not_hide_the_faults_of_a_server(validate):
     assert "data_dir" in validate(server_hcl='service { Name = "web" }')[0][0]
+
+
+def test_a_lifetime_that_no_cluster_allows_is_a_fault(validate):
+    assert validate(mesh_hcl='service "db" { ttl = "8760h" }') == ([], [])
+    assert validate(mesh_hcl='service "db" { ttl = "8761h" }')[0] == [
+        "mesh.hcl:1: service.db.ttl: 8761h is too long; use at most 8760h"
+    ]
+
+
+@pytest.mark.parametrize(("text", "is_guess"), [("", True), ('servce "db" {}', True), ("data_dir = 1", False)])
+def test_the_command_says_when_it_has_guessed_the_kind_of_a_file(tmp_path, capsys, text, is_guess):
+    (tmp_path / "mesh.hcl").write_text(text)
+
+    assert main(["validate", str(tmp_path)], {}) == 1
+    assert ("caserver apply -dry-run FILE" in capsys.readouterr().err) is is_guess

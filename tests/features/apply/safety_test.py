@@ -1,6 +1,10 @@
 """``apply`` when it is interrupted, when others write at the same time, and when it would lock its caller out."""
 
+import asyncio
 import json
+import os
+import subprocess
+import sys
 from functools import partial
 from itertools import count
 
@@ -248,9 +252,49 @@ async def test_prune_keeps_the_auth_method_of_the_callers_login(site):
 
 
 @pytest.mark.parametrize("content", ["", "# policy {}\n", {}, {"policy": None}])
-async def test_prune_refuses_an_empty_file(site, content):
-    assert "declares nothing" in await site.refused(content, "-prune")
-    assert "declares nothing" in (await site.apply(content)).out
+@pytest.mark.parametrize("flags", [[], ["-prune"], ["-dry-run"]])
+async def test_an_empty_file_is_refused(site, content, flags):
+    assert "declares nothing" in await site.refused(content, *flags)
+
+
+async def test_an_empty_directory_is_refused(site):
+    assert "nothing is declared" in (await site.run("apply", str(site.directory), "-dry-run", code=1)).err
+
+
+async def test_an_empty_file_beside_others_is_a_warning(site):
+    site.file("", "mesh/emptied.hcl")
+    site.file("ca {}", "mesh/ca.hcl")
+
+    assert "emptied.hcl: declares nothing" in (await site.run("apply", str(site.directory / "mesh"))).out
+
+
+async def test_the_file_of_a_server_has_one_fault(site):
+    _, fault = (await site.refused('node_name = "ca1"\ndata_dir = "data"\nports { https = 8501 }')).splitlines()
+
+    assert "mesh.hcl:2: data_dir: is a setting of a server" in fault
+
+
+async def test_the_plan_says_that_tokens_lose_a_deleted_policy_for_good(site):
+    await site.apply({"policy": {"used": {"rules": ""}, "unused": {"rules": ""}}})
+    await site.run("tokens", "create", "-policy-name=used")
+
+    printed = (await site.apply("policy {}", "-prune", "-dry-run", code=2)).out
+
+    assert "creates them again: used\n" in printed
+
+
+async def test_a_closed_output_stops_the_run_with_a_message(site):
+    command = [sys.executable, "-m", "caserver", "apply", site.file('service "db" { ttl = "1h" }')]
+    environ = {"CASERVER_HTTP_ADDR": site.address, "CASERVER_HTTP_TOKEN": MASTER}
+    reader, writer = os.pipe()
+    os.close(reader)
+
+    process = await asyncio.create_subprocess_exec(*command, env=environ, stdout=writer, stderr=subprocess.PIPE)
+    os.close(writer)
+    _, said = await process.communicate()
+
+    assert (process.returncode, site.writes) == (1, 0)
+    assert said == b"Stopped, because the output cannot be written. 0 of 1 changes are complete.\n"
 
 
 @pytest.mark.parametrize(("name", "text"), [("emptied.hcl", ""), ("upper.HCL", 'policy "gone" { rules = "" }')])
