@@ -120,6 +120,14 @@
           register: mesh
           changed_when: mesh.rc == 0 and (mesh.stdout | from_json).Changed
 
+        - name: Show what apply has reported
+          ansible.builtin.debug:
+            msg: "{{ report | items2dict }}"
+          vars:
+            shown: [Changes, Access, Effects, Warnings, Undeclared]
+            report: "{{ mesh.stdout | from_json | dict2items | selectattr('key', 'in', shown) | selectattr('value') | list }}"
+          when: report | length > 0
+
 - name: Join the hosts
   hosts: caserver_hosts
   gather_facts: false # a revoked host may be off, or obey a thief: nothing contacts a host before the leader has accepted its name
@@ -128,6 +136,16 @@
     answer: "{{ invitation.stdout | default('{}', true) | from_json }}"
   tasks:
     - *refuse_check_mode
+
+    - name: Require a machine for each host
+      ansible.builtin.assert:
+        that: twins | length == 0
+        fail_msg: "{{ twins | join(' and ') }} have the same ansible_host. Give each machine one name, with all its services."
+        quiet: true
+      vars:
+        machines: "{{ groups.caserver_hosts | map('extract', hostvars) | selectattr('ansible_host', 'defined') | rejectattr('ansible_port', 'defined') }}"
+        twins: "{{ machines | groupby('ansible_host') | map('last') | selectattr('1', 'defined') | flatten | map(attribute='inventory_hostname') | list }}"
+      run_once: true
 
     # The tasks that handle a join string show nothing. So each is followed by one that reports its failure.
     - name: Invite the host unless it has joined
@@ -156,6 +174,35 @@
         msg: "{{ invitation.stderr | default(invitation.msg, true) }}"
       when: invitation.rc != 0
 
+    - name: Ask the machine which host it is
+      ansible.builtin.command:
+        argv: [caserver, install, -dry-run, -format=json, "-service={{ service }}", "-out=/run/caserver/{{ service }}"]
+      vars:
+        service: "{{ caserver_services | first }}"
+      register: machine
+      changed_when: false
+
+    - name: List the hosts
+      ansible.builtin.command:
+        argv: "{{ as_admin + ['hosts', '-format=json'] }}"
+      register: listing
+      changed_when: false
+      delegate_to: localhost
+      run_once: true
+
+    # Otherwise a wrong address would give another host these services, or replace its identity.
+    - name: Require the right machine
+      ansible.builtin.assert:
+        that: owners == ([answer.Host.ID] if answer.Host.Joined else [])
+        fail_msg: >-
+          {{ 'This machine is another host, see `caserver hosts read ' ~ owners[0] ~ '`' if owners else 'This machine has not joined as ' ~ inventory_hostname }};
+          nothing on it has changed. Correct ansible_host in the inventory.
+          {{ '' if owners else 'If the machine was rebuilt, run `caserver hosts delete ' ~ inventory_hostname ~ ' -rejoin`, and then the playbook.' }}
+        quiet: true
+      vars:
+        own_id: "{{ (machine.stdout | from_json).HostID | default('none', true) }}"
+        owners: "{{ listing.stdout | from_json | selectattr('Joined') | map(attribute='ID') | select('match', own_id) | list }}"
+
     - name: Join, and start the workload agent for each service
       ansible.builtin.command:
         argv: "{{ ['caserver', 'install', '-format=json', '-service=' ~ item.key, '-out=/run/caserver/' ~ item.key] + item.value + join_flags }}"
@@ -170,9 +217,37 @@
 
     - name: Report a failed installation
       ansible.builtin.fail:
-        msg:
-          - "{{ (failures[0].stderr | default(failures[0].msg, true)) if failures else 'This machine has joined as another host.' }}"
-          - "If the machine was rebuilt, run `caserver hosts delete {{ inventory_hostname }} -rejoin`, and then the playbook."
+        msg: "{{ failures[0].stderr | default(failures[0].msg, true) }}"
       vars:
         failures: "{{ agent.results | rejectattr('rc', 'eq', 0) | list }}"
-      when: failures | length > 0 or not answer.Host.ID.startswith((agent.results[0].stdout | from_json).HostID)
+      when: failures | length > 0
+
+    - name: Let the agent fetch its new names now, rather than within a minute
+      ansible.builtin.systemd:
+        name: caserver-workload
+        state: restarted
+      when: answer.Host.Joined and invitation is changed
+
+    # An agent that runs proves nothing: its program may fail to reload, or refuse the new files.
+    - name: Ask the servers about the host
+      vars:
+        host: "{{ verdict.stdout | default('{}', true) | from_json }}"
+      block:
+        - name: Wait until each service has reported its files
+          ansible.builtin.command:
+            argv: "{{ as_admin + ['hosts', 'read', answer.Host.ID, '-format=json'] }}"
+          register: verdict
+          until: >-
+            host.Presence | default('') == 'connected' and 'Problems' not in host
+            and caserver_services | list is subset(host.Confirmed | default([]) + host.Written | default([]))
+          retries: 15
+          delay: 4
+          changed_when: false
+          delegate_to: localhost
+      rescue:
+        - name: Report the problems of the host
+          ansible.builtin.fail:
+            msg: "{{ problems + [verdict.stderr or 'For details, run: caserver hosts read ' ~ inventory_hostname] }}"
+          vars:
+            found: "{{ host.Problems | default([]) }}"
+            problems: "{{ found | map(attribute='Service') | zip(found | map(attribute='Problem')) | map('join', ': ') | list }}"
