@@ -1,16 +1,23 @@
 """``apply`` with real servers: its guide, a leader that is killed during a run, and a cluster that is being upgraded."""
 
 import json
+import re
 import subprocess
 import sys
+from datetime import timedelta
 
+from caserver.pki.certificates import load_certificate
 from tests.testkit.manual import all_compared, compare, steps
-from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, wait_for
-from tests.testkit.processes.mixed_cluster import CURRENT, cli, lead, read, start
+from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, wait_for
+from tests.testkit.processes.mixed_cluster import CURRENT, cli, lead, read, start, write
 from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.region import Region
+from tests.testkit.programs import softhsm
+from tests.testkit.programs.new_openssl import CASERVER, needs_new_openssl
+from tests.testkit.programs.openbao import unique
 
 SERVICES = "/v1/connect/ca/services"
+ROOTS = "/v1/connect/ca/roots"
 
 
 def test_the_guide(tmp_path):
@@ -109,3 +116,47 @@ def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_rel
         cli(n3, "upgrade finish")
         apply(n3, 4)
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
+
+
+def try_exports(node, file, configuration):
+    """Rotate to a configuration. The former export must not rotate back, and the next one must change only what was edited."""
+    file.write_text(cli(node, "export"))
+    write(node, f"{CONFIGURATION}?allow-unchecked", configuration)
+    root = read(node, ROOTS)["ActiveRootID"]
+    assert "Nothing has changed" in cli(node, f"apply {file}", code=1)
+
+    exported = cli(node, "export")
+    file.write_text(exported)
+    assert "No changes" in cli(node, f"apply -prune {file}")
+    file.write_text(re.sub(r'leaf_cert_ttl = "\w+"', 'leaf_cert_ttl = "30h"', exported))
+    assert "1 updated" in cli(node, f"apply {file}")
+
+    leaf = load_certificate(read(node, f"/v1/agent/connect/ca/leaf/{configuration['Provider']}")["CertPEM"])
+    assert round((leaf.not_valid_after_utc - leaf.not_valid_before_utc) / timedelta(hours=1)) == 30
+    assert read(node, ROOTS)["ActiveRootID"] == root
+
+
+def test_exports_with_an_hsm_and_with_vault(tmp_path, openbao):
+    softhsm.require()
+    file = tmp_path / "mesh.hcl"
+    vault = {"Address": openbao.address, "Token": openbao.token}
+    paths = {"RootPKIPath": unique("root"), "IntermediatePKIPath": unique("intermediate")}
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        softhsm.SoftHSM(tmp_path / "hsm").attach(cluster)
+        (node,) = cluster.start_ready()
+
+        try_exports(node, file, {"Provider": "pkcs11", "Config": {}})
+        try_exports(node, file, {"Provider": "vault", "Config": vault | paths})
+
+        assert f'"{openbao.token}"' not in file.read_text()
+
+
+@needs_new_openssl
+def test_exports_with_an_mldsa_root(tmp_path):
+    settings = {"PrivateKeyType": "mldsa", "PrivateKeyBits": 65}
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        (node,) = cluster
+        node.program = CASERVER
+        cluster.start_ready()
+
+        try_exports(node, tmp_path / "mesh.hcl", {"Provider": "consul", "Config": settings})
