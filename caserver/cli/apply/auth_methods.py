@@ -189,7 +189,7 @@ def _read_config(method: Block) -> JWTConfig:
 def _read_leeway(config: Block, key: str) -> int:
     """Return nanoseconds. A plain number counts them, too, as in the API."""
     value = config.fields.raw(key)
-    if isinstance(value, int | float) and 0 < value < _SECOND // 1000:
+    if isinstance(value, int | float) and value is not True and 0 < value < _SECOND // 1000:
         config.fault(key, f"{value} would count nanoseconds", f'write a duration, such as "{value}s"')
     return round(config.fields.duration(key, 0) * _SECOND)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -122,9 +123,10 @@ def _is_of_consul(key: str, value: object) -> bool:
 
 
 def _documents(paths: Sequence[str], listing: Settings) -> list[Document]:
-    """A directory also stands for its broken links, so that -prune does not delete the objects of their files."""
+    """Read the files. A broken link in a directory is a fault, so that -prune does not delete the objects of its file."""
     links = (link for path in paths for link in sorted(Path(path).glob("[!.]*")) if link.suffix in SUFFIXES)
-    files = dict.fromkeys((*files_in(paths, listing), *(link for link in links if not link.exists())))
+    broken = (link for link in links if not os.path.exists(link))  # noqa: PTH110 - never raises
+    files = dict.fromkeys((*files_in(paths, listing), *broken))
     return [read_declarations(path, listed=[hcl.REPEATED], limit=_FILE_MAX) for path in files]
 
 

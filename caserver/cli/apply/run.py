@@ -20,7 +20,7 @@ from caserver.common.text.fields import FaultyConfig
 from caserver.common.text.quoting import first_few
 
 EXIT_DIFFERS = 2
-_AGAIN = "The next run plans the remaining ones anew; to see them first, add -dry-run."
+_AGAIN = "The next run makes a new plan for the other changes; to see it first, add -dry-run."
 
 
 def export(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -49,7 +49,7 @@ class Service(NamedTuple):
 _NO_GRANT = Grant()
 _LONGEST = "8760h"  # that any cluster can have as LeafCertTTL
 _RIVALS = (NoteCode.NAME_SHARED, NoteCode.NAME_STILL_IN_USE)
-_SHARE = "remove the name there, and wait until those leaves have expired; or set shared = true if each may pose as the other"
+_SHARE = "take the name from its owner, and wait until the leaves with that name have expired; or set shared = true if each may pose as the other"
 _Difference = Difference[Service, Grant]
 
 
@@ -227,7 +227,7 @@ def _ask_leader(plan: Plan, edits: Sequence[_Edit]) -> None:
 
 
 def _judge_warnings(plan: Plan, answers: Mapping[_Edit, Sequence[Note]]) -> None:
-    """Another owner of a new name is a fault, unless the block shares the name, or that owner lets go of it."""
+    """Note the warnings of the leader. A name of another owner is a fault, unless it is shared, or freed by this run."""
     without_leaves = [edit for edit, notes in answers.items() if NoteCode.NO_LIVE_LEAF in (note.code for note in notes)]
     released = {(name, f"the service {edit.service}") for edit in without_leaves for name in edit.lost}
     for edit, notes in answers.items():

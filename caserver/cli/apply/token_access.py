@@ -65,7 +65,7 @@ class TokenAccess:
 
     @cached_property
     def _default_allow(self) -> bool:
-        """Whether the default policy is allow. If it were, the caller could read it, unless a rule forbids just that."""
+        """Whether the default policy is allow. A caller who may not read that setting assumes deny."""
         try:
             return self._cluster.read(routes.GET_AGENT_SELF)["DebugConfig"].get("ACLDefaultPolicy") == "allow"
         except CallFailed as exc:

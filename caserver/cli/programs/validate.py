@@ -18,7 +18,7 @@ from caserver.host.workload.settings import read_settings
 from caserver.server.config.device_settings import missing_parts
 
 _GUESS = (
-    "Note: no key shows the kind of these files, so they were checked as those of a server. "
+    "Note: these files were checked as those of a server, because no readable key shows their kind. "
     "For a file that declares the mesh, run: caserver apply -dry-run FILE"
 )
 

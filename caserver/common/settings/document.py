@@ -150,7 +150,7 @@ def hcl_string(text: str) -> str:
 def _written(character: str) -> str:
     if character in _SIMPLE_ESCAPES.values():
         return json.dumps(character)[1:-1]
-    if character.isprintable() and character != "\ufffd":  # in a file, that one is the sign of a wrong encoding
+    if character.isprintable() and character != "\ufffd":  # the reader of files takes U+FFFD for a wrong encoding
         return character
     return f"\\u{ord(character):04x}" if character <= "\uffff" else f"\\U{ord(character):08x}"
 

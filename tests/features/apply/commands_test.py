@@ -349,7 +349,7 @@ async def test_names_move_between_services_unless_valid_leaves_have_them(any_sit
     await any_site.apply(owners("web", "db"))
     assert "b.org" in await names(any_site.world, "db")
 
-    assert "service.web: b.org belongs to the service db; remove" in await any_site.refused(owners("db", "web"))
+    assert "service.web: b.org belongs to the service db; take" in await any_site.refused(owners("db", "web"))
     await any_site.apply(owners("db", "web", shared=True))
     assert "b.org" in await names(any_site.world, "web")
 

@@ -209,3 +209,9 @@ def test_the_command_says_when_it_has_guessed_the_kind_of_a_file(tmp_path, capsy
 
     assert main(["validate", str(tmp_path)], {}) == 1
     assert ("caserver apply -dry-run FILE" in capsys.readouterr().err) is is_guess
+
+
+def test_a_link_that_cannot_be_followed_is_a_fault(validate, tmp_path):
+    (tmp_path / "linked.hcl").symlink_to("x" * 300)
+
+    assert "File name too long" in "".join(validate(mesh_hcl="ca {}")[0])

@@ -59,7 +59,7 @@ async def test_the_next_run_completes_the_work_after_an_interruption_at_any_writ
         ended = await any_site.apply(AFTER, "-prune", "-format=json", code=None)
         if ended.code == 0:
             break
-        assert "The next run plans the remaining ones" in ended.err
+        assert "The next run makes a new plan" in ended.err
         assert json.loads(ended.out)["Changed"] is True
         assert await logs_in(any_site.world, who="a")
         await any_site.apply(AFTER, "-prune")
