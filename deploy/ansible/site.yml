@@ -137,14 +137,15 @@
   tasks:
     - *refuse_check_mode
 
-    - name: Require a machine for each host
+    - name: Refuse two names for one machine
       ansible.builtin.assert:
         that: twins | length == 0
         fail_msg: "{{ twins | join(' and ') }} have the same ansible_host. Give each machine one name, with all its services."
         quiet: true
       vars:
-        machines: "{{ groups.caserver_hosts | map('extract', hostvars) | selectattr('ansible_host', 'defined') | rejectattr('ansible_port', 'defined') }}"
-        twins: "{{ machines | groupby('ansible_host') | map('last') | selectattr('1', 'defined') | flatten | map(attribute='inventory_hostname') | list }}"
+        machines: "{{ groups.caserver_hosts | map('extract', hostvars) | selectattr('ansible_host', 'defined') }}"
+        by_address: "{{ machines | groupby('ansible_host') | map('last') | map('groupby', 'ansible_port', default=22) | flatten(1) }}"
+        twins: "{{ by_address | map('last') | selectattr('1', 'defined') | flatten | map(attribute='inventory_hostname') | list }}"
       run_once: true
 
     # The tasks that handle a join string show nothing. So each is followed by one that reports its failure.
@@ -176,7 +177,7 @@
 
     - name: Ask the machine which host it is
       ansible.builtin.command:
-        argv: [caserver, install, -dry-run, -format=json, "-service={{ service }}", "-out=/run/caserver/{{ service }}"]
+        argv: "{{ ['caserver', 'install', '-dry-run', '-format=json', '-service=' ~ service, '-out=/run/caserver/' ~ service] + caserver_services[service] }}"
       vars:
         service: "{{ caserver_services | first }}"
       register: machine
@@ -235,7 +236,7 @@
       block:
         - name: Wait until each service has reported its files
           ansible.builtin.command:
-            argv: "{{ as_admin + ['hosts', 'read', answer.Host.ID, '-format=json'] }}"
+            argv: "{{ as_admin + ['hosts', 'read', '-id=' ~ answer.Host.ID, '-format=json'] }}"
           register: verdict
           until: >-
             host.Presence | default('') == 'connected' and 'Problems' not in host
