@@ -262,6 +262,7 @@ class NoteCode(StrEnum):
     ROOTS_KEPT_AFTER_DESTRUCTION = "RootsKeptAfterDestruction"
     INTERMEDIATE_KEY_LOST = "IntermediateKeyLost", "root"
     BARS_RETURN = "BarsReturn", "names"
+    NAME_BARS_RETURN = "NameBarsReturn", "names"
     ROOT_VANISHES = "RootVanishes"
     HOST_VANISHES = "HostVanishes"
 

@@ -38,7 +38,7 @@ _SECTIONS = (
 _GONE = {
     "grant": ("Deleted grants", f"{command_name('services set')} NAME, with the former flags"),
     "denial": ("Lifted denials", f"{command_name('services deny')} NAME"),
-    "bar": ("Ended bars", "caserver barred add, or revoke the host that has returned"),
+    "bar": ("Ended bars", "caserver barred add, with -method or -host-name; or revoke the host that has returned"),
 }
 _JOINED = ("server", LOGINS)  # kinds whose rows share a line
 KINDS = [kind for _, _, kinds in _SECTIONS for kind in kinds]

@@ -251,15 +251,48 @@ async def test_the_generated_name_of_a_group_is_barred_like_any_other(world):
     assert await is_barred(world, member.name)
 
 
-async def test_an_unused_invitation_does_not_save_a_freed_name_from_a_revocation(fleet, world, run):
-    await joined(world, "web-1")
-    (host,) = world.log.state.acl.hosts_named("web-1")
+async def test_a_revocation_ends_the_join_string_that_a_playbook_has_made_for_the_freed_name(fleet, world, run):
+    host_id, _ = await joined(world, "web-1")
     await run("hosts delete web-1 -rejoin")
-    await run(ENSURE)
+    sent = read(await ensure(world))["Host"]["JoinToken"]
+    backup = await save(world)
 
-    read(await fleet.ask({"host": host.id}))
+    await fleet.revoke({"host": host_id})
 
     assert await is_barred(world)
+    assert (await join(world, proof(world, OTHER_KEY), sent)).status == 403
+    await restore(world, backup)
+    assert (await join(world, proof(world, OTHER_KEY), sent)).status == 403
+
+
+async def test_a_revocation_keeps_the_plain_invitation_for_a_barred_name(fleet, world, run):
+    host_id, _ = await joined(world, "web-1")
+    await run("hosts delete web-1")
+    replacement = await made(world, "web", HostName="web-1")
+
+    read(await fleet.ask({"host": host_id}))
+
+    assert (await join(world, proof(world, OTHER_KEY), replacement["JoinToken"])).status == 200
+
+
+async def test_a_readmission_names_only_a_barred_machine_with_the_same_name(fleet, world, run):
+    await machines.set_up(world)
+    *_, host = await machines.joined(world)
+    read(await fleet.ask({"host": host.name}))
+    for name in ("web-1", host.name):
+        await run(f"barred add -host-name={name}")
+
+    assert "accepts this name again" in await run("readmit web-1")
+    assert "is still barred" in await run(f"readmit {NameBar(host.name, 0).id}")
+
+
+async def test_the_list_tells_confirmed_services_from_written_ones(fleet, world):
+    await fleet.agent("a")
+    await fleet.agent("b", confirms=False)
+
+    found = {host["Name"]: (host.get("Confirmed"), host.get("Written")) for host in await hosts(world)}
+
+    assert found == {"a": (["web"], None), "b": (None, ["web"])}
 
 
 async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(world, run):
@@ -280,22 +313,25 @@ REVOKED = NameBar("a", 10, "id", is_revoked=True)
 
 
 @pytest.mark.parametrize(
-    ("own", "is_kept"),
+    ("saved", "own", "is_kept"),
     [
-        (NameBar("a", 20, "id", readmitted_at=20), False),  # a deletion with -rejoin that did not know of the theft
-        (NameBar("a", 20, "successor", readmitted_at=20), True),
-        (replace(REVOKED, readmitted_at=20), True),
-        (replace(REVOKED, at=5, readmitted_at=6), False),
-        (NameBar("a", 5, "other"), True),
+        (REVOKED, NameBar("a", 20, "id", readmitted_at=20), False),  # -rejoin, without knowing of the theft
+        (NameBar("a", 10, is_revoked=True), NameBar("a", 20, "id", readmitted_at=20), False),
+        (REVOKED, NameBar("a", 20, "id"), False),
+        (REVOKED, NameBar("a", 20, "successor", readmitted_at=20), True),
+        (REVOKED, replace(REVOKED, readmitted_at=20), True),
+        (REVOKED, replace(REVOKED, at=5, readmitted_at=6), False),
+        (REVOKED, NameBar("a", 5, "other"), True),
+        (replace(REVOKED, readmitted_at=30), NameBar("a", 20, "id"), True),  # a backup readmits nobody
     ],
 )
-async def test_only_a_readmission_after_the_revocation_outranks_the_bar_in_a_backup(fleet, own, is_kept):
+async def test_only_a_readmission_after_the_revocation_outranks_the_bar_in_a_backup(fleet, saved, own, is_kept):
     def with_bar(bar):
         return with_removals(fleet.state, replace(removals_of(fleet.state), name_bars=Map(a=bar)))
 
-    restored = restored_state(with_bar(own), with_bar(REVOKED), int(fleet.world.clock.now().timestamp()))
+    restored = restored_state(with_bar(own), with_bar(saved), int(fleet.world.clock.now().timestamp()))
 
-    assert name_bars_of(restored)["a"] == (own if is_kept else REVOKED)
+    assert name_bars_of(restored)["a"] == (own if is_kept else saved)
 
 
 async def test_a_restore_names_the_bars_that_it_brings(world, run):

@@ -148,7 +148,7 @@ COMMANDS: tuple[st.SearchStrategy[ACLCommand], ...] = (  # one for each type
     st.builds(DismissHost, _request_ids, _instants, _host_ids),
     st.builds(MarkDeparture, _request_ids, _instants, _host_ids, _instants),
     st.builds(AddBar, _request_ids, _instants, st.builds(Principal, _texts, _texts, _host_ids.filter(bool))),
-    st.builds(SetNameBar, _request_ids, _instants, _texts, st.booleans()),
+    st.builds(SetNameBar, _request_ids, _instants, _texts.filter(bool), st.booleans()),
     st.builds(Readmit, _request_ids, _instants, st.builds(Principal, _texts, _texts, _host_ids)),
 )
 

@@ -86,9 +86,7 @@ class BarAnswer(Document, frozen=True, omit_defaults=True):
     name: Annotated[str, Meta(description="Of the host that the machine was; empty for the subject of a login.")]
     principal: PrincipalAnswer
     bar_time: datetime
-    readmit_time: Annotated[datetime | None, Meta(description="Only JWTs from before this time are still refused.")] = (
-        None
-    )
+    readmit_time: Annotated[datetime | None, Meta(description="The end of the bar; earlier JWTs stay refused.")] = None
     is_name: Annotated[bool, Meta(description="It refuses repeated invitations for this name, and no JWT.")] = False
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import chain
+
 from caserver.common.join_string import MachineString
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -52,10 +54,11 @@ async def leave(node: NodeView, call: Call) -> Reply:
 async def list_bars(node: NodeView, call: Call) -> Reply:
     """Return the machines and subjects whose JWTs are refused, and those that were readmitted."""
     acl = await read_acls(node, call)
-    listed = [_bar(principal, bar) for principal, bar in sorted(bars_of(node.log.state).items())]
-    if call.options.flag("names"):  # programs of former releases take each item for a machine or subject
-        listed += (_name_bar(bar) for _, bar in sorted(name_bars_of(node.log.state).items()))
-    return await list_reply(node, call, iter(listed), acl)
+    bars = sorted(bars_of(node.log.state).items())
+    wants_names = call.options.flag("names")  # programs of former releases take each item for a machine or subject
+    names = sorted(name_bars_of(node.log.state).items()) if wants_names else []
+    listed = chain((_bar(principal, bar) for principal, bar in bars), (_name_bar(bar) for _, bar in names))
+    return await list_reply(node, call, listed, acl)
 
 
 def _bar(principal: Principal, bar: Bar) -> BarAnswer:
@@ -70,10 +73,7 @@ def _name_bar(bar: NameBar) -> BarAnswer:
 
 
 async def create_bar(node: NodeView, call: Call) -> Reply:
-    """Bar a machine that is no host, or a subject, and delete the tokens of its logins. Its leaves stay valid.
-
-    With ``HostName``, bar that name for repeated invitations.
-    """
+    """Bar a machine that is no host, a subject, or the name of a former host. Logins end; leaves stay valid."""
     given = decode(call.text, BarRequest, "Bad request: bar decoding failed: ")
     if not given.host_name:
         return await removed(node, call, BeginBar(given.auth_method, given.value))

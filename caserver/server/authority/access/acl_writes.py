@@ -47,7 +47,7 @@ _log = structlog.get_logger("caserver.authority.acl_writes")
 
 # Returns the command that does what a request asks, or the answer if there is nothing to do.
 Decide = Callable[[CAState, Caller, Any], ACLCommand | Answer]
-# These take turns. Not each of their commands names the index that it relies on, so none may follow a change that is on its way.
+# These writes take turns, because the leader checks their condition against a state that no pending write may change.
 _Conditional = (
     UpdatePolicy
     | RemovePolicy

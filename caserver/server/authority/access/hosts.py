@@ -136,7 +136,7 @@ class Hosts:
                 if is_in_use(state, request.name)
                 else f"caserver hosts delete {named[0].id}"
             )
-            raise Conflict(f'a host or an invitation has the name "{named[0].name}"; first run: {remedy}')
+            raise Conflict(f'a host or a join token has the name "{named[0].name}"; first run: {remedy}')
         check_name(state.acl, request.name, "")
         return SetNameBar(caller.request_id, self._writes.now, request.name, is_barred=True)
 

@@ -11,8 +11,9 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from caserver.server.state.machine.removals import bars_of, name_bars_of, removals_of, with_removals
+from caserver.server.state.machine.removals import bar_host, bars_of, name_bars_of, removals_of, with_removals
 from caserver.server.state.machine.request_ids import refuse_duplicate, with_request
+from caserver.server.state.stored.acl import with_hosts
 from caserver.server.state.stored.commands import EnsureHost
 from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
 from caserver.server.state.stored.login import Bar, Host
@@ -47,13 +48,18 @@ def with_lost_name(state: CAState, host: Host, at: int, *, may_return: bool = Fa
 
 
 def with_revoked_names(state: CAState, host_id: str, at: int) -> CAState:
-    """Bar all former names of a stolen host. An ended bar stays so if another host has joined with its name."""
-    revoked = [
-        NameBar(bar.name, at, host_id, is_revoked=True)
-        for bar in name_bars_of(state).values()
-        if bar.host_id == host_id and (bar.readmitted_at is None or not is_in_use(state, bar.name))
-    ]
-    return _with_bars(state, revoked) if revoked else state
+    """Bar all former names of a stolen host. An ended bar stays so if another host has joined with its name.
+
+    While a name was free, a playbook may have sent a join token for it to the stolen machine. So that token ends, too.
+    """
+    former = sorted((bar for bar in name_bars_of(state).values() if bar.host_id == host_id), key=lambda bar: bar.name)
+    if not former:
+        return state
+    freed = [bar for bar in former if bar.readmitted_at is not None and not is_in_use(state, bar.name)]
+    for join_token in [host for bar in freed for host in state.acl.hosts_named(bar.name)]:
+        state = bar_host(replace(state, acl=with_hosts(state.acl, gone=[join_token])), join_token)
+    revoked = [*freed, *(bar for bar in former if bar.readmitted_at is None)]
+    return _with_bars(state, [NameBar(bar.name, at, host_id, is_revoked=True) for bar in revoked])
 
 
 def refuse_name(state: CAState, command: EnsureHost) -> Refused | None:

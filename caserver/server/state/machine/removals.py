@@ -405,18 +405,23 @@ def _later_instant(saved: int, present: int, _merge: _Merge) -> int:
 
 
 def _merged_name_bars(_saved: object, _present: object, merge: _Merge) -> Map[str, NameBar]:
-    """As for machines, only the cluster's own readmission ends a bar."""
+    """Unite the barred names. As for machines, only the cluster's own readmission ends a bar."""
     present = name_bars_of(merge.cluster)
     saved = name_bars_of(merge.snapshot)
     return present.update({name: bar for name, bar in saved.items() if _outranks(bar, present.get(name))})
 
 
 def _outranks(saved: NameBar, own: NameBar | None) -> bool:
-    """A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host."""
+    """Return whether the bar in a snapshot replaces that of the cluster.
+
+    A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host.
+    """
     if own is None:
         return True
-    is_unknown_revocation = saved.is_revoked and not own.is_revoked and saved.host_id == own.host_id
-    return own.readmitted_at is not None and (own.at < saved.at or is_unknown_revocation)
+    is_news = saved.is_revoked and not own.is_revoked and saved.host_id in ("", own.host_id)
+    if own.readmitted_at is None:
+        return is_news and saved.readmitted_at is None
+    return is_news or own.at < saved.at
 
 
 def _merged_histories(_saved: object, _present: object, merge: _Merge) -> tuple[GivenRoot, ...]:
