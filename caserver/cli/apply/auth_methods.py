@@ -179,19 +179,11 @@ def _read_config(method: Block) -> JWTConfig:
         jwt_validation_pub_keys=fields.texts("jwt_validation_pub_keys"),
         machine_claim=block.text("machine_claim") or UNSET,
     )
-    config = replace(config, **{key: _read_leeway(block, key) for key in _LEEWAYS})
+    config = replace(config, **{key: round(block.fields.duration(key, 0) * _SECOND) for key in _LEEWAYS})
     block.finish()
     with block.checking():
         return checked_config(config)
     return config
-
-
-def _read_leeway(config: Block, key: str) -> int:
-    """Return nanoseconds. A plain number counts them, too, as in the API."""
-    value = config.fields.raw(key)
-    if isinstance(value, int | float) and value is not True and 0 < value < _SECOND // 1000:
-        config.fault(key, f"{value} would count nanoseconds", f'write a duration, such as "{value}s"')
-    return round(config.fields.duration(key, 0) * _SECOND)
 
 
 def _read_mappings(config: Block, key: str) -> dict[str, str]:

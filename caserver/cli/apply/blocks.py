@@ -14,6 +14,13 @@ from caserver.errors import InvalidRequest
 
 # The readers of these keys never show their values, and drop a private key that shares a file with a certificate.
 _TAKE_PEM = frozenset(map(fold, ("ca_cert", "jwks_ca_cert", "jwt_validation_pub_keys", "private_key", "root_cert")))
+_DURATIONS = ("ttl", "period", "leeway")  # ends of keys
+_MILLISECOND = 10**6
+
+
+def _lacks_unit(value: object) -> bool:
+    """A plain number counts nanoseconds, as in the API. Nobody means less than a millisecond."""
+    return isinstance(value, int | float) and 0 < value < _MILLISECOND
 
 
 def _has_private_key(value: object) -> bool:
@@ -47,7 +54,11 @@ class Block:
         misplaced = [key for key, value in values.items() if fold(key) not in _TAKE_PEM and _has_private_key(value)]
         for key in misplaced:  # any other message, and the plan, could show the value
             self._fault((*path, key), "has a private key", "remove it from the file")
-        self.values = {key: value for key, value in values.items() if key not in misplaced}
+        unitless = [key for key, value in values.items() if fold(key).endswith(_DURATIONS) and _lacks_unit(value)]
+        for key in unitless:
+            problem = f"{json.dumps(values[key])} would count nanoseconds"
+            self._fault((*path, key), problem, 'write a duration with its unit, such as "30s" or "24h"')
+        self.values = {key: value for key, value in values.items() if key not in (*misplaced, *unitless)}
         self.fields = Fields(self.values)
 
     @property

@@ -116,6 +116,9 @@ def test_an_object_in_two_files_names_both(validate):
         ('auth_method "m" {}', "auth_method.m.config: is missing"),
         ('auth_method "m" { config { claim_mappings { sub = 1 } } }', "the name of sub is not a text"),
         ('service "a" { dns_names = [%s] }' % ",".join(f'"n{n}.org"' for n in range(9)), "has 9 names"),  # noqa: UP031
+        ("ca { leaf_cert_ttl = 24 }", "leaf_cert_ttl: 24 would count nanoseconds; write a duration with its unit"),
+        ("jwt_issuer { rotation_period = 86400 }", "86400 would count nanoseconds"),
+        ('service "db" { ttl = true }', "true would count nanoseconds"),
         ('auth_method "m" { config { not_before_leeway = 30 } }', "30 would count nanoseconds"),
         ('ca { tls_skip_verify = "maybe" }', "ca.tls_skip_verify: expected bool"),
         ("ca { auth_method { typo = 1 } }", "ca.auth_method: typo: unknown key"),
