@@ -207,6 +207,19 @@ async def test_a_dismissal_spares_the_connected_process_and_ends_with_the_leaf(f
     assert not fleet.state.dismissed
 
 
+async def test_a_host_that_a_restore_has_lost_is_dismissed_by_its_id(fleet):
+    backup = await machines.save(fleet.world)
+    lost = await fleet.checked("web-1")
+    await machines.restore(fleet.world, backup)
+    assert await blockers(fleet) == []
+    await fleet.stop(lost)
+    assert (f"host {lost.id}", "Away") in await blockers(fleet)
+
+    read(await fleet.dismiss(name=lost.id.upper()))
+
+    assert (f"host {lost.id}", "Away") not in await blockers(fleet)
+
+
 @pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("query", "status"),

@@ -300,6 +300,7 @@ async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(wo
     await joined(world, "web-1")
     assert "first run: caserver revoke -host=" in await run("barred add -host-name=web-1", 1)
     await restore(world, earlier)
+    assert "caserver barred add -host-name=NAME" in await run("revoke -host=web-1", 1)
 
     for _ in range(2):  # also after a readmission
         await run("barred add -host-name=WEB-1")

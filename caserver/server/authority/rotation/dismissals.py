@@ -72,9 +72,9 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
         raise Conflict(
             f'several hosts are called "{shown}", so nothing has changed; give the ID that `caserver hosts` shows'
         )
-    if not holders and (state.acl.host(name.lower()) or state.acl.hosts_named(name)):
-        host_id = find_host(state.acl, name).id
-        holders = {holding.holder for holding in known if holding.host_id == host_id}
+    if not holders:  # a host that a restore has lost is known only by its ID
+        host_id = find_host(state.acl, name).id if state.acl.hosts_named(name) else name.lower()
+        holders = {holding.holder for holding in known if host_id and holding.holder.host_id == host_id}
     if not holders:
         raise NotFound(
             f'no holder of a valid leaf is called "{shown}"; give a whole name that `caserver holders` shows'

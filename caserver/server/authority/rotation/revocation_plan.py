@@ -25,6 +25,7 @@ from caserver.server.state.machine.join_groups import open_join_tokens, same_gro
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
+from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.views.contacts import successors
@@ -35,6 +36,7 @@ from caserver.server.state.views.partner_views import reader_warnings, revocatio
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_BAR_NAME = "\nIf a restore has removed it, also keep playbooks from inviting it: caserver barred add -host-name=NAME"
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = Note(
     NoteCode.REVOCATION_CONTINUED,
@@ -134,7 +136,8 @@ def _joined_host(state: CAState, name: str) -> Stolen:
     try:
         host = find_host(state.acl, name)
     except NotFound as exc:
-        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}") from exc
+        may_be_lost = state.restored_index and state.level >= NAME_BARS_LEVEL
+        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}{_BAR_NAME if may_be_lost else ''}") from exc
     if host.expires_at is not None:
         raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver acl host delete -id={host.id}")
     return Stolen("host", host.id, host.name or "")
