@@ -60,9 +60,9 @@
       ansible.builtin.assert:
         that: settings.stat.exists or new_file is file
         fail_msg: >-
-          {{ inventory_hostname }} has no server, and the cluster has started already.
+          {{ inventory_hostname }} has no server, and the cluster may have started already.
           Follow `caserver help lost-server`, or `caserver help servers` for a new server.
-          If no server has ever run, delete {{ cluster_dir }}, and run the playbook again.
+          If no server has ever run with this folder, as after `caserver init -restore`, create the file {{ new_file }}.
         quiet: true
 
     - name: Install the server
@@ -148,6 +148,18 @@
         twins: "{{ by_address | map('last') | selectattr('1', 'defined') | flatten | map(attribute='inventory_hostname') | list }}"
       run_once: true
 
+    - name: Check the variables of the host
+      ansible.builtin.assert:
+        that:
+          - caserver_services is mapping and caserver_services | length > 0
+          - caserver_services.values() | map('type_debug') | reject('in', ['list', 'AnsibleSequence']) | list == []
+          - caserver_names | default([]) is not string
+          - query('varnames', '^caserver_(?!(domain|names|services)$)') == []
+        fail_msg: >-
+          Write `caserver_services: {web: [FLAG, ...], db: []}`, and optionally `caserver_names: [FLAG, ...]`.
+          The only other variable that begins with caserver_ is caserver_domain.
+        quiet: true
+
     # The tasks that handle a join string show nothing. So each is followed by one that reports its failure.
     - name: Invite the host unless it has joined
       ansible.builtin.command:
@@ -197,7 +209,7 @@
         that: owners == ([answer.Host.ID] if answer.Host.Joined else [])
         fail_msg: >-
           {{ 'This machine is another host, see `caserver hosts read ' ~ owners[0] ~ '`' if owners else 'This machine has not joined as ' ~ inventory_hostname }};
-          nothing on it has changed. Correct ansible_host in the inventory.
+          nothing on it has changed. Correct ansible_host, or the name of the host, in the inventory.
           {{ '' if owners else 'If the machine was rebuilt, run `caserver hosts delete ' ~ inventory_hostname ~ ' -rejoin`, and then the playbook.' }}
         quiet: true
       vars:
@@ -223,11 +235,17 @@
         failures: "{{ agent.results | rejectattr('rc', 'eq', 0) | list }}"
       when: failures | length > 0
 
-    - name: Let the agent fetch its new names now, rather than within a minute
-      ansible.builtin.systemd:
-        name: caserver-workload
-        state: restarted
-      when: answer.Host.Joined and invitation is changed
+    # This run, or an interrupted one, may have changed the names. Without a change, no program is reloaded.
+    - name: Let the agent ask for its names now, rather than within a minute
+      ansible.builtin.command:
+        argv: [systemctl, reload, caserver-workload]
+      changed_when: false
+
+    - name: Give the agents time to report a failed reload
+      ansible.builtin.wait_for:
+        timeout: 4
+      delegate_to: localhost
+      run_once: true
 
     # An agent that runs proves nothing: its program may fail to reload, or refuse the new files.
     - name: Ask the servers about the host
@@ -244,6 +262,7 @@
           retries: 15
           delay: 4
           changed_when: false
+          no_log: true # only to keep a failure short
           delegate_to: localhost
       rescue:
         - name: Report the problems of the host
@@ -252,3 +271,22 @@
           vars:
             found: "{{ host.Problems | default([]) }}"
             problems: "{{ found | map(attribute='Service') | zip(found | map(attribute='Problem')) | map('join', ': ') | list }}"
+
+- name: Check the cluster
+  hosts: caserver_servers:caserver_hosts
+  gather_facts: false
+  vars: *shared
+  tasks:
+    # Among others, it fails while a revocation is unfinished: services then still accept the host that was left out.
+    - name: Run caserver doctor
+      ansible.builtin.command:
+        argv: "{{ as_admin + ['doctor'] }}"
+      register: doctor
+      changed_when: false
+      delegate_to: localhost
+      run_once: true
+
+    - name: Show its warnings
+      ansible.builtin.debug:
+        msg: "{{ doctor.stdout_lines | reject('match', 'OK |$') | list }}"
+      run_once: true

@@ -73,7 +73,7 @@ def test_the_playbook_can_be_repeated_and_leaves_out_a_revoked_host(reader: Read
     reader.check(admitted)
 
     require_no_secret(reader, printed)
-    wrong_addresses(reader, playbook)
+    wrong_inventories(reader, playbook)
     program_that_cannot_reload(reader, playbook)
     rebuilt_machines(reader, playbook)
     all_compared("guides/ansible.md")
@@ -117,17 +117,19 @@ def revocation(reader: Reader, admitted: Typed) -> str:
     return printed + reader.type(playbook_for_shop)
 
 
-def wrong_addresses(reader: Reader, playbook: Typed) -> None:
+def wrong_inventories(reader: Reader, playbook: Typed) -> None:
     """Neither a host that has joined nor a new one may change the machine of another host."""
     site = reader.machines
     files = [site["web"].path(name) for name in ("/etc/caserver/workload.hcl", "/var/lib/caserver-workload/host.key")]
     before = [file.read_bytes() for file in files]
     site["admin"].run(f"sed 's/{site['shop'].address}/{site['web'].address}/' inventory.yml > twins.yml")
     site["admin"].run("sed 's/web-1/web-2/' inventory.yml > new.yml")
+    site["admin"].run("sed 's/caserver_names/caserver_name/' inventory.yml > misspelt.yml")
 
     for options, reason in {
         "-i twins.yml --limit shop-1": "web-1 and shop-1 have the same ansible_host",
         f"--limit shop-1 -e ansible_ssh_host={site['web'].address}": "This machine is another host",
+        "-i misspelt.yml --limit web-1": "optionally `caserver_names",
         "-i new.yml --limit web-2": "This machine is another host",
     }.items():
         command = playbook.replace("-i inventory.yml", "") if options.startswith("-i") else playbook
@@ -142,9 +144,9 @@ def program_that_cannot_reload(reader: Reader, playbook: Typed) -> None:
     """The playbook changes the names of web, so its agent must reload nginx."""
     site = reader.machines
     site["web"].run("echo broken > /etc/nginx/conf.d/broken.conf")
-    site["admin"].run("sed 's/web-1.example.org/shop.example.org/' inventory.yml > renamed.yml")
+    site["admin"].run("sed -i 's/www.example.org/shop.example.org/' mesh.hcl")
 
-    code, printed = reader.attempt("admin", f"{playbook.replace('inventory', 'renamed')} --limit web-1")
+    code, printed = reader.attempt("admin", f"{playbook} --limit ca1,web-1")
 
     assert code != 0
     assert re.search(r'(?s)"web: .*caserver hosts read web-1', printed), printed
@@ -159,7 +161,7 @@ def rebuilt_machines(reader: Reader, playbook: Typed) -> None:
     _, printed = reader.attempt("admin", f"{playbook} --limit ca3")
     _, of_shop = reader.attempt("admin", f"{playbook} --limit shop-1")
 
-    assert "ca3 has no server, and the cluster has started already" in printed
+    assert "ca3 has no server, and the cluster may have started already" in printed
     assert not site["ca3"].path("/etc/caserver/cluster_secret").exists()
     assert re.search(r"(?s)This machine has not joined as shop-1.*caserver hosts delete shop-1 -rejoin", of_shop), (
         of_shop
