@@ -143,9 +143,11 @@
         fail_msg: "{{ twins | join(' and ') }} have the same ansible_host. Give each machine one name, with all its services."
         quiet: true
       vars:
-        machines: "{{ groups.caserver_hosts | map('extract', hostvars) | selectattr('ansible_host', 'defined') }}"
-        by_address: "{{ machines | groupby('ansible_host') | map('last') | map('groupby', 'ansible_port', default=22) | flatten(1) }}"
-        twins: "{{ by_address | map('last') | selectattr('1', 'defined') | flatten | map(attribute='inventory_hostname') | list }}"
+        machines: "{{ groups.caserver_hosts | map('extract', hostvars) | selectattr('ansible_host', 'defined') | list }}"
+        ports: "{{ machines | map(attribute='ansible_port', default=22) | list }}"
+        addresses: "{{ machines | map(attribute='ansible_host') | zip(ports) | map('join', ':') | list }}"
+        groups_by_address: "{{ addresses | zip(machines | map(attribute='inventory_hostname')) | groupby('0') | map('last') | list }}"
+        twins: "{{ groups_by_address | selectattr('1', 'defined') | flatten(1) | map('last') | list }}"
       run_once: true
 
     - name: Check the variables of the host
@@ -153,7 +155,7 @@
         that:
           - caserver_services is mapping and caserver_services | length > 0
           - caserver_services.values() | map('type_debug') | reject('in', ['list', 'AnsibleSequence']) | list == []
-          - caserver_names | default([]) is not string
+          - caserver_names | default([]) | type_debug in ['list', 'AnsibleSequence']
           - query('varnames', '^caserver_(?!(domain|names|services)$)') == []
         fail_msg: >-
           Write `caserver_services: {web: [FLAG, ...], db: []}`, and optionally `caserver_names: [FLAG, ...]`.
@@ -283,10 +285,12 @@
         argv: "{{ as_admin + ['doctor'] }}"
       register: doctor
       changed_when: false
+      failed_when: false
       delegate_to: localhost
       run_once: true
 
-    - name: Show its warnings
+    - name: Show its faults and warnings
       ansible.builtin.debug:
-        msg: "{{ doctor.stdout_lines | reject('match', 'OK |$') | list }}"
+        msg: "{{ (doctor.stdout_lines + doctor.stderr_lines) | reject('match', 'OK |$') | list }}"
+      failed_when: doctor.rc != 0
       run_once: true
