@@ -124,7 +124,7 @@ COMMANDS = (
     ),
     acl_command(
         "barred add",
-        "Bar a machine that is no host, the subject of logins, or the name of a former host. This also deletes the tokens of its logins. Use it for a stolen "
+        "Bar a machine that is no host, a subject of logins, or a host name. This also deletes the tokens of its logins. Use it for a stolen "
         "machine that has not joined yet, or whose host has ended. For a host, use `caserver revoke -host`.",
         "barred add -method=aws arn:aws:ec2:eu-west-1:123456789012:instance/i-0a1b2c3d4e5f60718",
         _add_bar,

@@ -257,6 +257,7 @@ async def test_a_revocation_ends_the_join_string_that_a_playbook_has_made_for_th
     sent = read(await ensure(world))["Host"]["JoinToken"]
     backup = await save(world)
 
+    assert "the unused join token web-1 ends" in await run(f"revoke -host={host_id} -dry-run")
     await fleet.revoke({"host": host_id})
 
     assert await is_barred(world)
@@ -265,10 +266,11 @@ async def test_a_revocation_ends_the_join_string_that_a_playbook_has_made_for_th
     assert (await join(world, proof(world, OTHER_KEY), sent)).status == 403
 
 
-async def test_a_revocation_keeps_the_plain_invitation_for_a_barred_name(fleet, world, run):
+@pytest.mark.parametrize(("flags", "members"), [("", {}), ("-rejoin", {"Uses": 5})])
+async def test_a_revocation_keeps_a_join_token_that_no_playbook_has_made(fleet, world, run, flags, members):
     host_id, _ = await joined(world, "web-1")
-    await run("hosts delete web-1")
-    replacement = await made(world, "web", HostName="web-1")
+    await run(f"hosts delete web-1 {flags}")
+    replacement = await made(world, "web", HostName="web-1", **members)
 
     read(await fleet.ask({"host": host_id}))
 
@@ -332,7 +334,25 @@ async def test_only_a_readmission_after_the_revocation_outranks_the_bar_in_a_bac
 
     restored = restored_state(with_bar(own), with_bar(saved), int(fleet.world.clock.now().timestamp()))
 
-    assert name_bars_of(restored)["a"] == (own if is_kept else saved)
+    assert name_bars_of(restored)["a"] == (own if is_kept else replace(saved, host_id="id"))
+
+
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_after_a_restore_a_revocation_still_finds_a_name_that_an_operator_once_barred(
+    fleet, world, run, has_ended
+):
+    await run("barred add -host-name=web-1")
+    backups = [await save(world)]
+    await run("readmit web-1")
+    host_id, _ = await joined(world, "web-1")
+    backups.append(await save(world))
+    await run("hosts delete web-1 -rejoin")
+    await restore(world, backups[has_ended])
+    await run("readmit web-1")
+
+    read(await fleet.ask({"host": host_id}))
+
+    assert await is_barred(world)
 
 
 async def test_a_restore_names_the_bars_that_it_brings(world, run):

@@ -22,6 +22,7 @@ from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.ca import DistrustRoot, RotateRoot
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
+from caserver.server.state.machine.name_bars import ways_back
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
@@ -299,6 +300,7 @@ def other_ways(state: CAState, stolen: Stolen) -> list[Note]:
     return (
         login_warnings(state, stolen)
         + _own_ways(state, stolen)
+        + _ended_ways(state, stolen)
         + [
             Note(
                 NoteCode.JOIN_TOKEN_STAYS,
@@ -309,6 +311,17 @@ def other_ways(state: CAState, stolen: Stolen) -> list[Note]:
             for each in left
         ]
     )
+
+
+def _ended_ways(state: CAState, stolen: Stolen) -> list[Note]:
+    return [
+        Note(
+            NoteCode.JOIN_TOKEN_ENDS,
+            f"the unused join token {host_title(join_token)} ends, too, because the stolen machine may have got it",
+            id=join_token.id,
+        )
+        for join_token in (ways_back(state, stolen.id) if stolen.kind == "host" else ())
+    ]
 
 
 def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:

@@ -48,18 +48,23 @@ def with_lost_name(state: CAState, host: Host, at: int, *, may_return: bool = Fa
 
 
 def with_revoked_names(state: CAState, host_id: str, at: int) -> CAState:
-    """Bar all former names of a stolen host. An ended bar stays so if another host has joined with its name.
-
-    While a name was free, a playbook may have sent a join token for it to the stolen machine. So that token ends, too.
-    """
-    former = sorted((bar for bar in name_bars_of(state).values() if bar.host_id == host_id), key=lambda bar: bar.name)
-    if not former:
-        return state
-    freed = [bar for bar in former if bar.readmitted_at is not None and not is_in_use(state, bar.name)]
-    for join_token in [host for bar in freed for host in state.acl.hosts_named(bar.name)]:
+    """Bar all former names of a stolen host, and end its ``ways_back``."""
+    revoked = [NameBar(bar.name, at, host_id, is_revoked=True) for bar in _former_names(state, host_id)]
+    for join_token in ways_back(state, host_id):
         state = bar_host(replace(state, acl=with_hosts(state.acl, gone=[join_token])), join_token)
-    revoked = [*freed, *(bar for bar in former if bar.readmitted_at is None)]
-    return _with_bars(state, [NameBar(bar.name, at, host_id, is_revoked=True) for bar in revoked])
+    return _with_bars(state, revoked) if revoked else state
+
+
+def ways_back(state: CAState, host_id: str) -> list[Host]:
+    """Return the unused join tokens for the freed names of a host. A playbook may have sent them to its machine."""
+    freed = (bar.name for bar in _former_names(state, host_id) if bar.readmitted_at is not None)
+    return [host for name in sorted(freed) for host in state.acl.hosts_named(name) if not host.uses]
+
+
+def _former_names(state: CAState, host_id: str) -> list[NameBar]:
+    """Return the bars on the names that a host has lost, except for freed names with which another host has joined."""
+    bars = (bar for bar in name_bars_of(state).values() if bar.host_id == host_id)
+    return [bar for bar in bars if bar.readmitted_at is None or not is_in_use(state, bar.name)]
 
 
 def refuse_name(state: CAState, command: EnsureHost) -> Refused | None:

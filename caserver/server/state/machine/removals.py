@@ -408,20 +408,21 @@ def _merged_name_bars(_saved: object, _present: object, merge: _Merge) -> Map[st
     """Unite the barred names. As for machines, only the cluster's own readmission ends a bar."""
     present = name_bars_of(merge.cluster)
     saved = name_bars_of(merge.snapshot)
-    return present.update({name: bar for name, bar in saved.items() if _outranks(bar, present.get(name))})
+    return present.update({name: _merged_name_bar(bar, present.get(name)) for name, bar in saved.items()})
 
 
-def _outranks(saved: NameBar, own: NameBar | None) -> bool:
-    """Return whether the bar in a snapshot replaces that of the cluster.
+def _merged_name_bar(saved: NameBar, own: NameBar | None) -> NameBar:
+    """Choose between the bar in a snapshot and that of the cluster. Keep a host ID, by which a revocation finds the name.
 
     A cluster that has freed the name of a host without knowing of its revocation has not readmitted that host.
     """
     if own is None:
-        return True
-    is_news = saved.is_revoked and not own.is_revoked and saved.host_id in ("", own.host_id)
-    if own.readmitted_at is None:
-        return is_news and saved.readmitted_at is None
-    return is_news or own.at < saved.at
+        return saved
+    saved = replace(saved, host_id=saved.host_id or own.host_id)
+    is_revoked = saved.is_revoked and saved.readmitted_at is None
+    is_news = is_revoked and not own.is_revoked and saved.host_id == own.host_id
+    is_later = own.readmitted_at is not None and own.at < saved.at
+    return saved if is_news or is_later else own
 
 
 def _merged_histories(_saved: object, _present: object, merge: _Merge) -> tuple[GivenRoot, ...]:
