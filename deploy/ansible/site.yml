@@ -133,6 +133,8 @@
   gather_facts: false # a revoked host may be off, or obey a thief: nothing contacts a host before the leader has accepted its name
   vars:
     <<: *shared
+    report_seconds: 4 # for an agent to get a new leaf, reload its program, and report a failure
+    report_retries: 15 # further questions about a host that has a problem, 4 s apart
     answer: "{{ invitation.stdout | default('{}', true) | from_json }}"
   tasks:
     - *refuse_check_mode
@@ -245,7 +247,7 @@
 
     - name: Give the agents time to report a failed reload
       ansible.builtin.wait_for:
-        timeout: 4
+        timeout: "{{ report_seconds }}"
       delegate_to: localhost
       run_once: true
 
@@ -261,7 +263,7 @@
           until: >-
             host.Presence | default('') == 'connected' and 'Problems' not in host
             and caserver_services | list is subset(host.Confirmed | default([]) + host.Written | default([]))
-          retries: 15
+          retries: "{{ report_retries }}"
           delay: 4
           changed_when: false
           no_log: true # only to keep a failure short

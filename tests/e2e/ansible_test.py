@@ -16,7 +16,7 @@ from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader
 from tests.testkit.processes.wheel import install_wheel, require_python_of_the_system
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = pytest.mark.timeout(1500)
 
 GUIDE = "guides/ansible.md"
 MACHINES = ("ca1", "ca2", "ca3", "web", "shop", "admin")  # in the order of their addresses
@@ -37,6 +37,7 @@ def reader(tmp_path) -> Iterator[Reader]:
         install_wheel(site, tmp_path / "source")
         site["web"].run("systemctl enable --now nginx")
         site["admin"].run(f"mkdir .ssh; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; export {SETTINGS}")
+        site["admin"].command_timeout = 400  # a playbook starts hundreds of processes
         yield Reader(site)
 
 
@@ -146,7 +147,7 @@ def program_that_cannot_reload(reader: Reader, playbook: Typed) -> None:
     site["web"].run("echo broken > /etc/nginx/conf.d/broken.conf")
     site["admin"].run("sed -i 's/www.example.org/shop.example.org/' mesh.hcl")
 
-    code, printed = reader.attempt("admin", f"{playbook} --limit ca1,web-1")
+    code, printed = reader.attempt("admin", f"{playbook} --limit ca1,web-1 -e report_seconds=25 -e report_retries=1")
 
     assert code != 0
     assert re.search(r'(?s)"web: .*caserver hosts read web-1', printed), printed

@@ -104,6 +104,7 @@ class Host:
 
     def __init__(self, name: str, number: int, keeper: subprocess.Popen[str]) -> None:
         self.name, self.address = name, f"{netns.PREFIX}.{number}"
+        self.command_timeout = 120  # seconds
         self._keeper = keeper
         self._pid = 0
 
@@ -138,7 +139,7 @@ class Host:
             stderr=subprocess.STDOUT,
             text=True,
             umask=0o022,
-            timeout=120,
+            timeout=self.command_timeout,
             check=False,
         )
 
