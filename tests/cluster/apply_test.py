@@ -9,7 +9,7 @@ from datetime import timedelta
 from caserver.pki.certificates import load_certificate
 from tests.testkit.manual import all_compared, compare, steps
 from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, wait_for
-from tests.testkit.processes.mixed_cluster import CURRENT, cli, lead, read, start, write
+from tests.testkit.processes.mixed_cluster import CURRENT, ROOTS, cli, lead, read, start, write
 from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.region import Region
 from tests.testkit.programs import softhsm
@@ -17,7 +17,6 @@ from tests.testkit.programs.new_openssl import CASERVER, needs_new_openssl
 from tests.testkit.programs.openbao import unique
 
 SERVICES = "/v1/connect/ca/services"
-ROOTS = "/v1/connect/ca/roots"
 
 
 def test_the_guide(tmp_path):

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from caserver.cli.apply import report
 from caserver.cli.apply.cluster import Cluster
 from caserver.cli.apply.mesh import Mesh, as_hcl, exported, read_mesh
-from caserver.cli.apply.plan import Plan
+from caserver.cli.apply.plan import Change, Plan
 from caserver.cli.calls.retries import is_refusal
 from caserver.cli.frame.flags import DRY_RUN, CommandFailed, Parsed, UsageError
 from caserver.cli.printers import progress
@@ -86,15 +86,16 @@ class _Run:
         """Return the JSON of this run."""
         plan = self._plan
         has_changed = bool(plan and plan.writes) if self._is_dry else bool(self._written or self._is_in_doubt)
-        members = report.plan_document(plan, {write.change for write in plan.writes[self._written :]}) if plan else {}
+        members = report.plan_document(plan, self._unfinished()) if plan else {}
         return {"Changed": has_changed, "DryRun": self._is_dry, **members, "Error": self.error}
 
     def progress(self) -> str:
         """Return a sentence with the number of complete changes."""
-        writes = self._plan.writes if self._plan else []
-        planned = {write.change for write in writes}
-        left = {write.change for write in writes[self._written :]}
-        return f"{len(planned) - len(left)} of {len(planned)} changes are complete."
+        planned = len(self._plan.changes) if self._plan else 0
+        return f"{planned - len(self._unfinished())} of {planned} changes are complete."
+
+    def _unfinished(self) -> set[Change]:
+        return {write.change for write in self._plan.writes[self._written :]} if self._plan else set()
 
     def _read(self) -> Mesh:
         mesh = read_mesh(self._parsed.arguments)

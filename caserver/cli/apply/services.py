@@ -23,6 +23,7 @@ from caserver.pki.post_quantum.parameters import LEAF_KEY_TYPES
 from caserver.pki.spiffe import check_service_name
 from caserver.server.authority.grants.claims import NAMES_MAX
 from caserver.server.authority.grants.services import SERVICES_MAX
+from caserver.server.ca_settings.config_reader import LEAF_TTL_MAX
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import Effective
 from caserver.server.state.views.leaf_contents import NameRules, check_ttl
@@ -47,7 +48,6 @@ class Service(NamedTuple):
 
 
 _NO_GRANT = Grant()
-_LONGEST = "8760h"  # that any cluster can have as LeafCertTTL
 _RIVALS = (NoteCode.NAME_SHARED, NoteCode.NAME_STILL_IN_USE)
 _SHARE = "take the name from its owner, and wait until the leaves with that name have expired; or set shared = true if each may pose as the other"
 _Difference = Difference[Service, Grant]
@@ -68,8 +68,8 @@ class Services(Kind[Service, Grant]):
         ttl = block.fields.duration("ttl", 0)
         with block.checking("ttl"):
             check_ttl(ttl)
-        if ttl > go_duration(_LONGEST):
-            block.fault("ttl", f"{short_duration(ttl)} is too long", f"use at most {_LONGEST}")
+        if ttl > LEAF_TTL_MAX:
+            block.fault("ttl", f"{short_duration(ttl)} is too long", f"use at most {short_duration(LEAF_TTL_MAX)}")
         key_type = block.fields.text("key_type", one_of=LEAF_KEY_TYPES) or ""
         shared = block.fields.flag("shared")
         block.finish()
@@ -91,7 +91,7 @@ class Services(Kind[Service, Grant]):
 
     def warnings_alone(self, declarations: Declarations) -> Iterator[str]:
         """Warn of grants against the settings of the CA. They are no faults, because a grant outlasts a change of settings."""
-        settings = effective({"LeafCertTTL": _LONGEST}, declarations)
+        settings = effective({"LeafCertTTL": short_duration(LEAF_TTL_MAX)}, declarations)
         for service in declarations[self.key].values():
             for key, problem in _conflicts(service.name, _NO_GRANT, service.value.grant, settings):
                 yield f"{service.block.origin}: {key}: {problem}; `caserver apply` refuses this, unless the cluster has it already"

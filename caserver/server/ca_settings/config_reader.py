@@ -104,7 +104,7 @@ SHARED_KEYS = keys_of(SHARED_SETTINGS)
 
 # Ranges of Consul's CommonCAProviderConfig.Validate; ``ours`` marks an additional one.
 _LEAF_TTL_MIN = 1 * HOUR
-_LEAF_TTL_MAX = 8760 * HOUR
+LEAF_TTL_MAX = 8760 * HOUR
 _INTERMEDIATE_TTL_MIN = 3 * HOUR
 _ROTATION_PERIOD_MIN = 1 * HOUR  # ours
 _EC_BITS = (224, 256, 384, 521)
@@ -218,7 +218,7 @@ class ConfigReader:
         leaf, intermediate = effective.leaf_ttl, effective.intermediate_ttl
         if leaf < _LEAF_TTL_MIN:
             self._lifetime("LeafCertTTL", leaf, "at least 1h", "leaf cert TTL must be greater or equal than 1h0m0s")
-        elif leaf > _LEAF_TTL_MAX:
+        elif leaf > LEAF_TTL_MAX:
             self._lifetime("LeafCertTTL", leaf, "at most 8760h", "leaf cert TTL must be less than 8760h0m0s")
         if intermediate < _INTERMEDIATE_TTL_MIN:
             heading = "Intermediate Cert TTL must be greater or equal than 3h"
