@@ -28,6 +28,7 @@ from caserver.server.state.stored.name_bar import NameBar
 
 T = TypeVar("T")
 K = TypeVar("K", str, int)
+BarKey = TypeVar("BarKey", Principal, str)
 
 ROOTS_LEVEL = 3  # the state remembers given roots, and the IDs of roots beyond ``ROOTS_MAX``
 ROOTS_MAX = 256
@@ -58,9 +59,9 @@ def name_bars_of(state: CAState) -> Map[str, NameBar]:
     return (state.removals and state.removals.name_bars) or Map()
 
 
-def barred_in(bars: Mapping[Principal, Bar]) -> set[Principal]:
-    """Return the machines and subjects that were not readmitted."""
-    return {principal for principal, bar in bars.items() if bar.readmitted_at is None}
+def barred_in(bars: Mapping[BarKey, Bar | NameBar]) -> set[BarKey]:
+    """Return the machines and subjects, or the names, that were not readmitted."""
+    return {key for key, bar in bars.items() if bar.readmitted_at is None}
 
 
 def merged_bars(state: CAState, snapshot: CAState) -> Map[Principal, Bar]:

@@ -310,16 +310,12 @@ def _bar_warnings(before: CAState, after: CAState) -> Iterator[Note]:
             f"the snapshot bars these machines or subjects: {first_few(names)}; `caserver readmit` ends a bar",
             names=names,
         )
-    if names := sorted(_refused_names(after) - _refused_names(before)):
+    if names := sorted(barred_in(name_bars_of(after)) - barred_in(name_bars_of(before))):
         yield Note(
             NoteCode.NAME_BARS_RETURN,
             f"the snapshot bars these names of hosts: {first_few(names)}; `caserver readmit` ends a bar",
             names=names,
         )
-
-
-def _refused_names(state: CAState) -> set[str]:
-    return {name for name, bar in name_bars_of(state).items() if bar.readmitted_at is None}
 
 
 def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[Note]:
