@@ -9,7 +9,7 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
 * ``csr``: makes and checks CSRs. ``subjects``: parses a subject. ``key_proof``: a kubelet's proof in place of a CSR.
 * ``serials``: serial numbers. ``key_marks``: the digest of the key in them. ``sizes``: the size limit of a chain.
 * ``spiffe``: valid trust domains and SPIFFE IDs. ``dns_names``: templates of DNS names.
-  ``granted_names``: the spelling of granted names.
+  ``granted_names``: the spelling and the limits of granted names.
 * ``chain``: checks a provider's leaf, and connects old and new roots.
   ``carried_path``: the cross-signed certificates of a new leaf.
 * ``one_path``: reduces a chain for verifiers that search no path.

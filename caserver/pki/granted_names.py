@@ -1,4 +1,4 @@
-"""DNS names and IP addresses that operators grant. Each has one spelling, so that equal names are equal texts."""
+"""DNS names and IP addresses that operators grant, and their limits. Each has one spelling, so that equal names are equal texts."""
 
 from __future__ import annotations
 
@@ -12,6 +12,11 @@ from caserver.errors import InvalidRequest
 from caserver.pki.certificates import extension
 from caserver.pki.dns_names import is_dns_name
 
+SERVICE_NAMES_MAX = 32  # with addresses; a Service of Kubernetes has four usual spellings
+HOST_NAMES_MAX = 8  # for each service of a host; the names of all its services share one command of the log
+# Characters in all names of one owner: eight of the longest. With more, the longest chain of ML-DSA would exceed the 32 KiB
+# that Java accepts in a handshake message.
+NAMES_LENGTH_MAX = 2024
 _SHOWN_MAX = 100  # characters of a name in a message
 
 

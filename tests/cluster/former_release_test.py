@@ -6,10 +6,13 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from caserver.pki.ca_list import fingerprint
+from caserver.pki.granted_names import host_names
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.sim.mesh.verifiers import from_pem
+from tests.testkit.api.granting import content, kubernetes_names
 from tests.testkit.doubles.key_service import DOWN, KeyService
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import (
@@ -22,6 +25,7 @@ from tests.testkit.processes.cluster import (
 from tests.testkit.processes.mixed_cluster import (
     CURRENT,
     FINISH,
+    LEAF,
     ROOTS,
     Traffic,
     cli,
@@ -116,6 +120,40 @@ def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_former_release(
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
+
+
+@pytest.mark.parametrize("release", ["third", "former"])
+def test_an_older_release_serves_a_grant_with_more_names_than_it_accepts(
+    tmp_path: Path, request: pytest.FixtureRequest, release: str
+) -> None:
+    older = request.getfixturevalue(release)
+    wanted = kubernetes_names()
+    grant = f"connect ca service set db -dns={','.join(wanted)}"
+    with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
+        n1, n2, n3 = cluster
+        for node in cluster:
+            node.prefix = prefix(older)
+        cluster.start_ready()
+        assert cluster.stop(n1) == 0
+        start(cluster, n1, CURRENT)
+        lead(cluster, n2)
+        assert "give at most 8" in cli(n1, grant, code=1)
+        lead(cluster, n1)
+        cli(n2, grant, program=older)
+        assert content(read(n3, f"{LEAF}db"))[0] == set(wanted)
+
+        # The way back: the older release reads the log, signs, and restores its own backup.
+        assert cluster.stop(n1) == 0
+        start(cluster, n1, older)
+        lead(cluster, n1)
+        for command in ("snapshot save", "snapshot restore"):
+            cli(n1, f"{command} {tmp_path}/backup.snap", program=older)
+        cli(n1, "connect ca service set db -ttl=1h", program=older)
+        with joined_agent(cluster, tmp_path / "db", older):
+            leaf = x509.load_pem_x509_certificate((tmp_path / "db/files/cert.pem").read_bytes())
+        assert set(host_names(leaf)) == set(wanted)
+        cli(n1, "connect ca service set db -dns=db", program=older)
+        assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
 
 
 def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocation(tmp_path, third):

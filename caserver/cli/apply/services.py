@@ -18,10 +18,9 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import go_duration, short_duration
 from caserver.common.text.quoting import first_few
-from caserver.pki.granted_names import by_kind, read_address, read_dns_name
+from caserver.pki.granted_names import NAMES_LENGTH_MAX, SERVICE_NAMES_MAX, by_kind, read_address, read_dns_name
 from caserver.pki.post_quantum.parameters import LEAF_KEY_TYPES
 from caserver.pki.spiffe import check_service_name
-from caserver.server.authority.grants.claims import NAMES_MAX
 from caserver.server.authority.grants.services import SERVICES_MAX
 from caserver.server.ca_settings.config_reader import LEAF_TTL_MAX
 from caserver.server.state.stored.login import Claim
@@ -63,8 +62,7 @@ class Services(Kind[Service, Grant]):
         with block.checking():
             check_service_name(name)
         names = frozenset((*_names(block, "dns_names", read_dns_name), *_names(block, "ip_addresses", read_address)))
-        if len(names) > NAMES_MAX:
-            block.fault("dns_names", f"the service has {len(names)} names and addresses", f"give at most {NAMES_MAX}")
+        _check_size(block, names)
         ttl = block.fields.duration("ttl", 0)
         with block.checking("ttl"):
             check_ttl(ttl)
@@ -145,6 +143,15 @@ def _names(block: Block, key: str, read: Callable[[str], str]) -> list[str]:
         with block.checking(key):
             names.append(read(text))
     return names
+
+
+def _check_size(block: Block, names: Collection[str]) -> None:
+    if len(names) > SERVICE_NAMES_MAX:
+        problem = f"the service has {len(names)} names and addresses"
+        block.fault("dns_names", problem, f"give at most {SERVICE_NAMES_MAX}")
+    elif (length := sum(map(len, names))) > NAMES_LENGTH_MAX:
+        problem = f"the names and addresses have {length} characters together"
+        block.fault("dns_names", problem, f"give at most {NAMES_LENGTH_MAX}")
 
 
 def _stored(answer: ServiceGrant) -> Stored[Grant]:

@@ -115,7 +115,12 @@ def test_an_object_in_two_files_names_both(validate):
         ('policy { p = [{ rules = "" }, { rules = "" }] }', "given twice"),
         ('auth_method "m" {}', "auth_method.m.config: is missing"),
         ('auth_method "m" { config { claim_mappings { sub = 1 } } }', "the name of sub is not a text"),
-        ('service "a" { dns_names = [%s] }' % ",".join(f'"n{n}.org"' for n in range(9)), "has 9 names"),  # noqa: UP031
+        ('service "a" { dns_names = [%s] }' % ",".join(f'"n{n}.org"' for n in range(33)), "has 33 names"),  # noqa: UP031
+        pytest.param(
+            'service "a" { dns_names = [%s] }' % ",".join(f'"{number:063}.org"' for number in range(32)),  # noqa: UP031
+            "have 2144 characters together; give at most 2024",
+            id="long names",
+        ),
         ("ca { leaf_cert_ttl = 24 }", "leaf_cert_ttl: 24 would count nanoseconds; write a duration with its unit"),
         ("jwt_issuer { rotation_period = 86400 }", "86400 would count nanoseconds"),
         ('service "db" { ttl = true }', "true would count nanoseconds"),

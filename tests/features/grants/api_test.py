@@ -131,7 +131,7 @@ async def test_the_shortest_of_wish_grant_and_setting_is_the_lifetime(world):
         ({"DNSNames": ["*.example.org"]}, "wildcard"),
         ({"DNSNames": ["\N{KELVIN SIGN}afka.org"]}, "xn--"),
         *(({"DNSNames": [each]}, "Punycode") for each in ("xn--" + "9" * 20, "xn---tda.org")),
-        ({"DNSNames": [f"n{each}" for each in range(8)], "IPAddresses": ["::1"]}, "at most 8"),
+        ({"DNSNames": [f"n{each}" for each in range(32)], "IPAddresses": ["::1"]}, "at most 32"),
         *(
             ({"IPAddresses": [each]}, f'"{each}" is not valid')
             for each in (DB, "10.0.0.0/8", "::", "224.0.0.1", "fe80::1%e")

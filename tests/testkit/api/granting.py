@@ -19,6 +19,12 @@ MESH = {"LeafDNSNames": "{service}.mesh.internal", "LeafCommonName": "{service}.
 DB, HOUR = "db.example.org", 3600
 
 
+def kubernetes_names() -> list[str]:
+    """Return 32 names: three Services and five pods of a StatefulSet, each in the four usual spellings."""
+    hosts = ["db", "db-read", "db-pods", *(f"db-{number}.db-pods" for number in range(5))]
+    return [f"{name}{domain}" for name in hosts for domain in ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")]
+
+
 def nameless(*names):
     """Return a CSR without a SPIFFE ID, as ``openssl req -subj /CN=root`` makes it."""
     builder = x509.CertificateSigningRequestBuilder(x509.Name.from_rfc4514_string("CN=root"))

@@ -16,7 +16,15 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
 from caserver.pki.certificates import load_certificate
 from caserver.pki.dns_names import template_of
-from caserver.pki.granted_names import general_name, is_address, read_address, read_dns_name
+from caserver.pki.granted_names import (
+    HOST_NAMES_MAX,
+    NAMES_LENGTH_MAX,
+    SERVICE_NAMES_MAX,
+    general_name,
+    is_address,
+    read_address,
+    read_dns_name,
+)
 from caserver.pki.java_crash import names_crash
 from caserver.server.operations.grants import Names
 from caserver.server.state.machine.claims import (
@@ -36,7 +44,6 @@ from caserver.server.state.stored.model import CAState, FreedName
 from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import NameRules
 
-NAMES_MAX = 8  # of one owner; every handshake carries them
 _LISTED_MAX = 10  # names in a message
 _SHARE = "add -shared (Shared) if each may pose as the other"
 
@@ -45,7 +52,11 @@ _Split = Callable[[str], tuple[Sequence[str], str]]  # finds the services and th
 
 def service_claims(state: CAState, service: str, former: Sequence[Claim], names: Names, now: int) -> tuple[Claim, ...]:
     """Return the claims of a service after a change; InvalidRequest or Conflict."""
-    claims = _merged(former, names, lambda text: ([service], text))
+    claims = _merged(former, names, lambda text: ([service], text), SERVICE_NAMES_MAX)
+    if (length := sum(len(claim.name) for claim in claims)) > NAMES_LENGTH_MAX:
+        raise InvalidRequest(
+            f"the names and addresses of {service} have {length} characters together; give at most {NAMES_LENGTH_MAX}"
+        )
     _check(state, claims, former, "", now)
     return claims
 
@@ -65,7 +76,7 @@ def with_claims(state: CAState, host: Host, names: Names, now: int) -> Host:
         return [service] if has_service else host.services, name
 
     former = [each for each in host.claims or () if each.service in allowed]
-    claims = _merged(former, names, split)
+    claims = _merged(former, names, split, HOST_NAMES_MAX)
     if claims and host.uses:
         raise InvalidRequest(
             "a join token for several hosts has no names; give them to each host with `caserver acl host update`, "
@@ -174,16 +185,16 @@ def _faults(rules: NameRules, claims: Iterable[Owned]) -> list[str]:
     return found[:_LISTED_MAX] + ([f"and {len(found) - _LISTED_MAX} more"] if found[_LISTED_MAX:] else [])
 
 
-def _merged(former: Sequence[Claim], names: Names, split: _Split) -> tuple[Claim, ...]:
-    """Return the claims after a change. A name that stays needs no second consent to be shared."""
+def _merged(former: Sequence[Claim], names: Names, split: _Split, most: int) -> tuple[Claim, ...]:
+    """Return the claims after a change, at most ``most`` for each service. A name that stays needs no second consent to be shared."""
     known = {(each.service, each.name): each for each in former}
     found = {each for each in former if (names.ip_addresses if is_address(each.name) else names.dns_names) is None}
     counts = Counter(each.service for each in found)
     for service, name in _read(names, split):
         claim = known.get((service, name)) or Claim(service, name, names.shared)
         counts[service] += claim not in found
-        if counts[service] > NAMES_MAX:
-            raise InvalidRequest(f"{name} is one name too many for {service}; give at most {NAMES_MAX}, with addresses")
+        if counts[service] > most:
+            raise InvalidRequest(f"{name} is one name too many for {service}; give at most {most}, with addresses")
         found.add(claim)
     return tuple(sorted(found))
 

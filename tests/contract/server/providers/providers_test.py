@@ -25,6 +25,7 @@ from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.ports import Backend, Prepared, Provider, SignedLeaf
 from caserver.server.state.machine.device_keys import new_key_name
 from caserver.server.state.stored.model import CARoot
+from tests.testkit.api.granting import kubernetes_names
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.programs import openssl, tokens
@@ -210,7 +211,7 @@ async def test_a_later_leader_signs_any_granted_names_for_ten_minutes(subject: S
     plain = order(serial=subject.serial, ttl=600)
     names = (
         "db.example.org",
-        "db",
+        *kubernetes_names(),
         "localhost",
         "1a",
         "1.2.a",

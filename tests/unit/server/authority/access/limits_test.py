@@ -13,10 +13,12 @@ from msgspec.structs import replace
 from caserver.common.environment import epoch_seconds
 from caserver.common.text.fields import Secret
 from caserver.errors import Conflict, InvalidRequest, RateLimited
+from caserver.pki.granted_names import NAMES_LENGTH_MAX, SERVICE_NAMES_MAX
 from caserver.pki.host_proof import make_proof
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access import limits
 from caserver.server.authority.access.gathering import GATHER
+from caserver.server.authority.grants.services import SERVICES_MAX
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.node import archive
 from caserver.server.operations.acl import (
@@ -89,9 +91,11 @@ def tokens_of(leader, created):
     return {each for each in leader.log.state.acl.tokens.values() if each.subject == created.host_id}
 
 
-def test_the_limits_leave_room_in_a_backup_for_a_full_ledger_with_names_of_400_bytes():
-    ledger, rest = 100_000 * (400 + 80), 2 << 20
-    assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + rest < archive.STATE_MAX
+def test_the_limits_leave_room_in_a_backup_for_a_full_ledger_and_all_grants_with_names_of_200_bytes() -> None:
+    ledger = 100_000 * (200 + 80)
+    grants = SERVICES_MAX * ((SERVICE_NAMES_MAX + 1) * (200 + 20) + NAMES_LENGTH_MAX)  # each claim names its service
+    rest = 2 << 20
+    assert limits.RENEWALS_MAX + limits.RULES_MAX + ledger + grants + rest < archive.STATE_MAX
 
 
 def test_100_000_usual_hosts_fit_and_90_000_cause_no_warning():
