@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.pki.chain import leads_to
-from caserver.pki.effect_report import PATIENT, ROOTS_MAX, Obstacle, tag_of_root
+from caserver.pki.effect_report import PATIENT, ROOTS_MAX, Obstacle, SlowestSecret, tag_of_root
 
 Chain = tuple[bytes, ...]  # DER, the leaf first
 Roots = frozenset[bytes]  # DER
@@ -28,13 +28,14 @@ class Effect(Struct, frozen=True):
     path: Tags = ()
     confirmed: bool = False
     obstacle: Obstacle | None = None
-    restart_at: float | None = None  # monotonic
+    restart_at: float | None = None  # monotonic; the planned end of a patient obstacle
     serves_bundle: bool = False
     unchecked: bool = False
     is_pending: bool = False  # a newer identity is on its way to them
     verified: bool = False
     port_closed: bool = False
     other_protocol: bool = False
+    secret: SlowestSecret | None = None
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:

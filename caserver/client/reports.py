@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
@@ -37,6 +37,7 @@ from caserver.pki.effect_report import (
     DUE_MAX,
     HEADER,
     PATH,
+    PATIENT,
     REPEAT_AFTER,
     SERVICES_MAX,
     TAG_LENGTH,
@@ -95,11 +96,13 @@ class Reporter:
         is_transient: bool = False,
         before: Reporter | None = None,
         judge: Judge | None = None,
+        may_speak: Callable[[], bool] = lambda: True,
     ) -> None:
         """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report.
 
         ``is_transient``: the programs end with this process. ``before`` has reported under the former settings.
         ``judge`` tries the program of a service with ML-DSA chains when the servers ask for that.
+        ``may_speak`` is false while another process may report under this name.
         """
         self.run: str = before.run if before else servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex()
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
@@ -107,6 +110,7 @@ class Reporter:
         self.name = name
         self._servers = servers
         self._only_last = only_last
+        self._may_speak = may_speak
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
@@ -218,6 +222,8 @@ class Reporter:
             while not (self._closed or self._is_ending):
                 now = self._clock.monotonic()
                 states, at = ({}, inf) if self._only_last else self._plan(now)
+                if at <= now and not self._may_speak():
+                    at = now + _RETRY[0]
                 if at <= now:
                     return dict(islice(states.items(), SERVICES_MAX))
                 self._changed.wait(None if at == inf else at - now)
@@ -362,13 +368,13 @@ def _supplies(
 def _reported(effect: Effect, supply: _Supply) -> Effect:
     """Return an effect with the obstacle of the feed. Without a leaf, that is the cause of all other obstacles."""
     if not supply.expires_at:
-        return Effect(effect.roots, effect.path, obstacle=supply.obstacle)
+        return Effect(effect.roots, effect.path, obstacle=supply.obstacle, secret=effect.secret)
     return replace(effect, obstacle=first_of((effect.obstacle, supply.obstacle)), is_pending=False)
 
 
 def _written(service: str, state: _State, now: float) -> ServiceReport:
     effect = state.effect
-    left = effect.restart_at - now if effect.restart_at is not None and effect.obstacle == Obstacle.RESTART_DUE else 0
+    left = effect.restart_at - now if effect.restart_at is not None and effect.obstacle in PATIENT else 0
     return ServiceReport(
         service=service,
         expires_at=state.expires_at,
@@ -384,4 +390,5 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         other_protocol=effect.other_protocol,
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
+        secret=effect.secret,
     )

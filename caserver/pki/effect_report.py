@@ -31,10 +31,15 @@ TAG_LENGTH = 16
 # The beginning of ``Report.reporter`` names the place of its programs. A process that begins there later takes over.
 PLACE_LENGTH = 8
 
+# A signer that keeps Secrets gives this as ``?holder=``, followed by its ``cluster_name``. No other name has a colon.
+SECRETS_HOLDER = "secrets:"
+
 ANNOUNCED = re.compile(f"[0-9a-f]{{{TAG_LENGTH}}}|{TRANSIENT}")
 
 Tag = Annotated[str, Meta(pattern=f"^[0-9a-f]{{{TAG_LENGTH}}}$", max_length=TAG_LENGTH)]
 Tags = Annotated[tuple[Tag, ...], Meta(max_length=ROOTS_MAX)]
+# Operators paste these names into a shell. In Python, "$" also matches before a final newline.
+_ObjectName = Annotated[str, Meta(pattern=r"^[a-z0-9][-a-z0-9]{0,62}/[a-z0-9][-a-z0-9.]{0,252}$(?!\n)")]
 
 
 class Obstacle(StrEnum):
@@ -53,6 +58,14 @@ class Obstacle(StrEnum):
     LOADING = "Loading"  # a command or a client is slow; this is no failure yet
 
 
+class SlowestSecret(Struct, frozen=True, rename="pascal", omit_defaults=True, gc=False):
+    """The Secret of Kubernetes that decides the report on a service, and its pod that decides."""
+
+    name: Annotated[_ObjectName, Meta(description="NAMESPACE/NAME")]
+    pod: Annotated[_ObjectName | None, Meta(description="NAMESPACE/NAME")] = None
+    workload: Annotated[_ObjectName | None, Meta(description="Of the pod, such as deployment/web.")] = None
+
+
 class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     """The identity that the programs of one service use. If they differ, it is the oldest one."""
 
@@ -67,7 +80,9 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     ]
     confirmed: Annotated[bool, Meta(description="A program has taken them; otherwise they are only written.")]
     obstacle: Annotated[str, Meta(max_length=32, description="A code; empty if nothing is in the way.")] = ""
-    due_in: Annotated[int, Meta(ge=0, le=DUE_MAX, description="With RestartDue: the seconds until then.")] = 0
+    due_in: Annotated[
+        int, Meta(ge=0, le=DUE_MAX, description="With RestartDue, or Loading of a Secret: the seconds until it ends.")
+    ] = 0
     serves_bundle: Annotated[bool, Meta(description="Other trust domains can read the roots at this service.")] = False
     unchecked: Annotated[bool, Meta(description="No look at the program has ruled out former roots.")] = False
     trial: Annotated[Tag | None, Meta(description="The latest X-Caserver-Trial for which it has a verdict.")] = None
@@ -79,6 +94,7 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     other_protocol: Annotated[
         bool, Meta(description="A program listens at the checked port, but no TLS handshake has ever worked there.")
     ] = False
+    secret: SlowestSecret | None = None
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -130,23 +130,23 @@ def _paragraphs(
     if not (holders or vanished):
         return []
     holders = sorted(holders, key=lambda holder: not holder.get("IsFailing"))
-    remedies = {
-        holder["Reason"]: f"{holder['Problem']}; {holder['Remedy']}." for holder in holders if holder.get("Reason")
-    }
+    remedies = [
+        (holder["Reason"], f"{holder['Problem']}; {holder['Remedy']}.") for holder in holders if holder.get("Reason")
+    ]
     rows = [["Service", title, "Reason", "Presence" if with_presence else "Last contact"]]
     for holder in holders:
         contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
         rows.append([holder["Service"], holder["Holder"], holder.get("Reason", ""), contact])
         if with_presence and after_failure(holder):
-            remedies[f"after {holder['LastFailure']}"] = _FAILED_BEFORE
+            remedies.append((f"after {holder['LastFailure']}", _FAILED_BEFORE))
     if vanished:
         rows.append(["-", vanished_text(vanished), "Vanished", "away"])
-        remedies["Vanished"] = _VANISHED
+        remedies.append(("Vanished", _VANISHED))
     text = table([row if remedies else row[:2] for row in rows]).rstrip()
     if (more := total - vanished - len(holders)) > 0:
         text += f"\nand {more} more"
     return (
-        [text, "\n".join(f"{reason}: {translated(words)}" for reason, words in remedies.items())]
+        [text, "\n".join(f"{reason}: {translated(words)}" for reason, words in dict.fromkeys(remedies))]
         if remedies
         else [text]
     )

@@ -35,3 +35,12 @@ class ServiceReport(TypedDict):
     Verified: NotRequired[bool | None]
     PortClosed: NotRequired[bool | None]
     OtherProtocol: NotRequired[bool | None]
+    Secret: NotRequired[SlowestSecret | None]
+
+
+class SlowestSecret(TypedDict):
+    """The Secret of Kubernetes that decides the report on a service, and its pod that decides."""
+
+    Name: str
+    Pod: NotRequired[str | None]
+    Workload: NotRequired[str | None]

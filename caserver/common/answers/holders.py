@@ -87,3 +87,4 @@ class Straggler(TypedDict):
     IsSkipped: bool
     IsVanished: bool
     Partner: str
+    Pod: str

@@ -20,6 +20,7 @@ from caserver.common.text.fields import HOLDER_NAME, HOLDER_NAME_RULE
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidQuery, InvalidRequest, Unavailable
 from caserver.health.sightings import Sightings
+from caserver.pki.effect_report import SECRETS_HOLDER
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.documents import ca as documents
@@ -249,7 +250,7 @@ class Call(Struct, frozen=True):
         if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
         name = self.options.flags.get("holder", "")
-        if name and not HOLDER_NAME.fullmatch(name):
+        if (own := name.removeprefix(SECRETS_HOLDER)) and not HOLDER_NAME.fullmatch(own):
             raise InvalidQuery(f"Invalid holder; use {HOLDER_NAME_RULE}")
         try:
             return _holder_text(node.gate.token(Caller(self.options.token)), address, node.log.state.level, name)

@@ -29,7 +29,7 @@ from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.processes import Processes
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of
+from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of, secret_of
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
@@ -350,7 +350,9 @@ class _Count:
         """Return whether the sender of a report still holds a leaf. ``with_leaves`` is None unless all leaves are known."""
         if report.is_void or report.not_after <= self._now:
             return False
-        return with_leaves is None or note_of(report) == Note.NO_LEAF or (report.service, holder.owner) in with_leaves
+        if with_leaves is None or holder.keeps_secrets:  # a Secret keeps its leaf when its signer gets another token
+            return True
+        return note_of(report) == Note.NO_LEAF or (report.service, holder.owner) in with_leaves
 
     def _since_first_order(self, report: Reported, holder: Holder) -> Reported:
         """Date a reporter back to its first order, so that it does not pass for the successor of an agent that ran beside it."""
@@ -442,6 +444,8 @@ class _Count:
         service, holder = key
         host = self._state.acl.host(holder.host_id) if holder.host_id else None
         name = (replace(holder, account=host_title(host)) if host else holder).text
+        if secret := next(filter(None, map(secret_of, reports)), None):
+            name = holder.title_of_secret(secret.name)
         finder = self._processes
         return Holding(
             service=service,

@@ -13,17 +13,18 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.common.long_work import Steps, at_once
-from caserver.pki.effect_report import Obstacle, tag_of_id
+from caserver.common.pod_times import SECRET_DELAY
+from caserver.pki.effect_report import PATIENT, Obstacle, tag_of_id
 from caserver.server.holders.census import AT_ONCE, Census
 from caserver.server.holders.excusals import is_skipped
 from caserver.server.holders.findings import Finding, FullFinding, in_order
 from caserver.server.holders.holding import Holding, Process
-from caserver.server.holders.identity import UNKNOWN, Holder
+from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
-from caserver.server.holders.reported import GRACE, Goal, Note, Reported, RevocationStep, note_of
+from caserver.server.holders.reported import GRACE, Goal, Note, Reported, RevocationStep, note_of, secret_of
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.federation import Partner
@@ -58,6 +59,10 @@ class Timing(Struct, frozen=True):
     def is_early(self) -> bool:
         """Whether a healthy holder may still lack the present step."""
         return self.waited < self.window + GRACE
+
+    def may_load(self, finding: Finding) -> bool:
+        """Return whether a healthy holder may still report ``Loading``: soon after the step, or until its own deadline."""
+        return self.is_early or self.now < finding.due_at + GRACE
 
 
 class Evidence(Struct):
@@ -136,7 +141,8 @@ def weighing(
 def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bool = False) -> FullFinding:
     """Return a finding about one process of a holder."""
     has_presence = not (isinstance(holding.leaf, PodReceipt) or holding.holder == UNKNOWN)
-    is_skippable = has_presence and process.is_away and not process.last_failure
+    is_skippable = holding.may_be_skipped and process.is_away and not process.last_failure
+    secret = secret_of(process.report)
     return FullFinding(
         service=holding.service,
         holder=holding.name,
@@ -148,6 +154,9 @@ def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bo
         last_failure=process.last_failure,
         is_skippable=is_skippable,
         is_vanished=is_skippable and holding.is_ephemeral,
+        is_secret=holding.holder.keeps_secrets,
+        pod=(secret and secret.pod) or "",
+        workload=(secret and secret.workload) or "",
     )
 
 
@@ -371,14 +380,13 @@ class _Scale:
         obstacle = report.obstacle_at(self._timing.now)
         if obstacle == Obstacle.RESTART_DUE:
             return self._is_in_time(lacking, report.due_at)
-        return obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} and self._is_in_time(lacking)
+        delay = SECRET_DELAY if read_holder(report.holder).keeps_secrets else 0
+        return obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} and self._is_in_time(lacking, delay=delay)
 
     def _of_lagging(self, holding: Holding, process: Process, report: Reported, lacking: RevocationStep) -> FullFinding:
         obstacle = self._failure(process) if process.is_away else report.obstacle_at(self._timing.now)
         if obstacle:
-            return self._behind(
-                holding, process, obstacle, due_at=report.due_at if obstacle == Obstacle.RESTART_DUE else 0
-            )
+            return self._behind(holding, process, obstacle, due_at=report.planned_at if obstacle in PATIENT else 0)
         handed_over_at = report.seen_at + _HANDOVER
         if self._timing.now < handed_over_at and self._has_lost_root(report):
             return self._behind(holding, process, Reason.LOST_ROOT, due_at=handed_over_at)
@@ -389,14 +397,14 @@ class _Scale:
     def _has_lost_root(self, report: Reported) -> bool:
         return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
 
-    def _is_in_time(self, lacking: RevocationStep, at: int = 0) -> bool:
+    def _is_in_time(self, lacking: RevocationStep, at: int = 0, *, delay: int = 0) -> bool:
         """Return whether a healthy holder may lack a step now, or ``at`` a later time.
 
-        One that has missed an earlier step has had its time.
+        One that has missed an earlier step has had its time. ``delay`` are the seconds that its files need to arrive.
         """
         timing = self._timing
         had = timing.waited if lacking is self._goal.step else timing.age if lacking is RevocationStep.ROTATE else inf
-        return had + max(0, at - timing.now) < timing.window + GRACE
+        return had + max(0, at - timing.now) < timing.window + GRACE + delay
 
     def _is_skipped(self, process: Process) -> bool:
         return self._has_skips and is_skipped(self._state, process)
@@ -444,7 +452,7 @@ class _Scale:
             return False
         if finding.presence == Presence.UNKNOWN and self._may_reconnect:
             return False
-        is_hanging = finding.reason == Obstacle.LOADING and not self._timing.is_early
+        is_hanging = finding.reason == Obstacle.LOADING and not self._timing.may_load(finding)
         return is_hanging or finding.reason in {Reason.SILENT, Reason.NO_NEW_LEAF}
 
 

@@ -37,7 +37,7 @@ def to_skip(state: CAState, census: Census, now: float) -> Excusal:
     It includes those whose presence is unknown. Their skip counts only once they are known to be away, and only if they have
     not called in between. So they were away all the time.
     """
-    found = (process for holding, process in out_of_contact(census.holdings) if holding.holder != UNKNOWN)
+    found = (process for holding, process in out_of_contact(census.holdings) if holding.may_be_skipped)
     return excusal_of([process for process in found if not (process.last_failure or is_skipped(state, process))], now)
 
 

@@ -36,6 +36,9 @@ class FullFinding(Finding, frozen=True, array_like=True):
     is_vanished: bool = False  # an ephemeral machine that is away
     is_cut_off: bool = False  # withdrawals have taken all its roots
     partner: str = ""  # its trust domain, if it is one
+    is_secret: bool = False
+    pod: str = ""  # NAMESPACE/NAME; the slowest one of a Secret
+    workload: str = ""  # of that pod
 
     @property
     def released(self) -> Finding:

@@ -6,7 +6,8 @@ from hashlib import sha256
 
 from msgspec import Struct
 
-from caserver.server.holders.identity import Holder, ledger_name
+from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name
+from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
@@ -55,6 +56,11 @@ class Holding(Struct, frozen=True, gc=False):
     host_id: str = ""
     processes: tuple[Process, ...] = ()  # without those that are gone, or whose programs have ended
     is_ephemeral: bool = False  # its machine belongs to an autoscaling group
+
+    @property
+    def may_be_skipped(self) -> bool:
+        """Whether its programs may have stopped together with its processes. Pods outlast their signer."""
+        return not (isinstance(self.leaf, PodReceipt) or self.holder == UNKNOWN or self.holder.keeps_secrets)
 
     @property
     def serving(self) -> list[Process]:

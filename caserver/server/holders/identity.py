@@ -8,6 +8,7 @@ from functools import lru_cache
 
 from msgspec import Struct
 
+from caserver.pki.effect_report import SECRETS_HOLDER
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
@@ -72,6 +73,16 @@ class Holder(Struct, frozen=True, gc=False, cache_hash=True):
     def may_be_several(self) -> bool:
         """Whether several machines may be this holder, because only an address tells it from others."""
         return self.kind is not Kind.HOST and not self.name
+
+    @property
+    def keeps_secrets(self) -> bool:
+        """Whether it is a signer with Secrets of Kubernetes. Their pods run on while the signer is away."""
+        return self.name.startswith(SECRETS_HOLDER)
+
+    def title_of_secret(self, secret: str) -> str:
+        """Return the name for operators of one of its Secrets."""
+        cluster = self.name.removeprefix(SECRETS_HOLDER)
+        return f"secret {secret}" + (f" in {cluster}" if cluster else "")
 
     @property
     def text(self) -> str:

@@ -14,7 +14,7 @@ from msgspec.structs import astuple, replace
 from caserver.health.facts import REPORTS_LEVEL
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import same_authority
-from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, tag_of_id
+from caserver.pki.effect_report import PLACE_LENGTH, REPEAT_AFTER, Obstacle, SlowestSecret, tag_of_id
 from caserver.server.holders.identity import read_holder
 from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.raft.ports import Leadership
@@ -83,6 +83,11 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
         """Return whether a later order without a reporter replaces this report, as when an older agent takes over."""
         return (self.is_transient or not read_holder(self.holder).may_be_several) and not self.obstacle_at(now)
 
+    @property
+    def planned_at(self) -> int:
+        """When its obstacle ends by itself; 0 if the holder has named no time."""
+        return self.due_at if self.obstacle == Obstacle.RESTART_DUE or self.due_at > self.seen_at else 0
+
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
         return self.obstacle if abs(now - self.seen_at) <= CURRENT_FOR else ""
@@ -99,19 +104,25 @@ class Note(StrEnum):
 
 
 class NotedReport(Reported, frozen=True, array_like=True, gc=False):
-    """A report with such a fact."""
+    """A report with such a fact, or on a Secret."""
 
     note: str = ""
+    secret: SlowestSecret | None = None
 
     @property
     def released(self) -> Reported:
         """The part that release 0.4.0 can read."""
-        return Reported(*astuple(self)[:-1])
+        return Reported(*astuple(self)[: len(Reported.__struct_fields__)])
 
 
 def note_of(report: Reported) -> str:
     """Return the ``Note`` of a report; empty if it has none."""
     return report.note if isinstance(report, NotedReport) else ""
+
+
+def secret_of(report: Reported | None) -> SlowestSecret | None:
+    """Return the Secret that a report is about, if it names one."""
+    return report.secret if isinstance(report, NotedReport) else None
 
 
 def end_of(report: Reported, former: Reported | None) -> int:

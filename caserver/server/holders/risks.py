@@ -22,7 +22,7 @@ from caserver.server.holders.evidence import Timing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.reported import GRACE, Goal, Note, Reported, note_of
+from caserver.server.holders.reported import Goal, Note, Reported, note_of
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
@@ -46,8 +46,7 @@ def risks(
     state: CAState, holdings: Iterable[Holding], findings: Iterable[FullFinding], goal: Goal, timing: Timing
 ) -> Steps[dict[FullFinding, Risk]]:
     """Return the risk of each holder that is behind, unless it is moving, or plans to move in time."""
-    moving = {Reason.MOVING, *([Obstacle.LOADING] if timing.waited < timing.window + GRACE else [])}
-    stuck = [each for each in findings if each.is_behind and each.reason not in moving]
+    stuck = [finding for finding in findings if finding.is_behind and not _is_moving(finding, timing)]
     by_name, outlook, found = defaultdict[tuple[str, str], list[Holding]](list), _Outlook(state, goal, timing.now), {}
     for holding in holdings if stuck else ():
         by_name[holding.service, holding.name].append(holding)
@@ -61,6 +60,10 @@ def risks(
         if done % AT_ONCE == 0:
             yield
     return found
+
+
+def _is_moving(finding: FullFinding, timing: Timing) -> bool:
+    return finding.reason == Reason.MOVING or (finding.reason == Obstacle.LOADING and timing.may_load(finding))
 
 
 class _Outlook:

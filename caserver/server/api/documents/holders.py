@@ -12,8 +12,9 @@ from msgspec.structs import asdict
 from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Group
 from caserver.server.holders.presence import Presence
-from caserver.server.holders.reasons import FAILURES, WORDS, Reason
+from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.risks import Risk
+from caserver.server.holders.secret_words import words_of
 from caserver.server.node.survey import Survey
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
@@ -53,6 +54,7 @@ class Straggler(Document, frozen=True):
     is_skipped: bool = False
     is_vanished: Annotated[bool, Meta(description="Whether it is an ephemeral machine that is away.")] = False
     partner: Annotated[str, Meta(description="The trust domain of a partner; it may be empty below level 5.")] = ""
+    pod: Annotated[str, Meta(description="NAMESPACE/NAME of the slowest pod of a Secret.")] = ""
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
@@ -62,7 +64,7 @@ class Straggler(Document, frozen=True):
             found.service,
             found.holder,
             found.reason,
-            *WORDS.get(found.reason, WORDS[Reason.OTHER]),
+            *words_of(found),
             is_failing=found.reason in FAILURES,
             is_behind=found.is_behind,
             last_contact=instant(found.last_contact) if found.last_contact else None,
@@ -78,6 +80,7 @@ class Straggler(Document, frozen=True):
             is_skipped=found.is_skipped,
             is_vanished=found.is_vanished,
             partner=found.partner,
+            pod=found.pod,
         )
 
     @classmethod

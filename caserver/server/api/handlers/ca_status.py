@@ -30,7 +30,7 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.holders.census import Census
 from caserver.server.holders.findings import rank_of
 from caserver.server.holders.progress import Progress, progress
-from caserver.server.holders.reasons import WORDS
+from caserver.server.holders.secret_words import words_of
 from caserver.server.node.survey import Survey
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.selectors import urgent_facts
@@ -106,7 +106,7 @@ class Holder(Document, frozen=True):
         holder, found = cls(service, name, leaf.root_id, instant(leaf.not_after)), survey.by_name.get((service, name))
         if found is None:
             return holder
-        (problem, remedy), contact = WORDS[found.reason], instant(found.last_contact) if found.last_contact else None
+        (problem, remedy), contact = words_of(found), instant(found.last_contact) if found.last_contact else None
         return replace(holder, reason=found.reason, problem=problem, remedy=remedy, last_contact=contact)
 
     @classmethod

@@ -114,6 +114,7 @@ async def get_holders(node: NodeView, call: Call) -> Reply:
     * ``address ADDRESS`` for a caller without a token.
     * ``on NAME`` in place of ``at ADDRESS`` for a caller with ``?holder=NAME``.
     * ``pod NAMESPACE/NAME of WORKLOAD`` for a pod of a signer.
+    * ``secret NAMESPACE/NAME`` for a Secret of a signer; of several Secrets with one service, the slowest one.
     """
     check_ca(node, call)
     await fresh_state(node, call)

@@ -51,6 +51,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
     state, now = node.log.state, int(node.gate.now())
     last_expiry = max([now + settings_of(state).leaf_ttl, *(root.leaf_not_after_max for root in state.roots)])
     known = _known_tags(state)
+    keeps_secrets = read_holder(holder).keeps_secrets
     reports = [
         NotedReport(
             service=each.service,
@@ -72,6 +73,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             trial=each.trial or "",
             verdict=_VERDICTS.get(each.verdict, ""),
             note=_note(report, each),
+            secret=each.secret if keeps_secrets else None,
         )
         for each, is_allowed in zip(report.services, allowed, strict=True)
         if is_allowed or each.obstacle == Obstacle.NO_LEAF or read_holder(holder).host_id

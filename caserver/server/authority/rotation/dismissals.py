@@ -68,7 +68,7 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
     present = [*census.holdings, *census.nameless]
     known = [*present, *census.gone]
     holders = {holding.holder for holding in known if name in {holding.name, printable(holding.name)}}
-    if len(holders) > 1:
+    if len(holders) > 1 and any(holder.host_id for holder in holders):  # each token of a signer shows its Secrets
         raise Conflict(
             f'several hosts are called "{shown}", so nothing has changed; give the ID that `caserver hosts` shows'
         )

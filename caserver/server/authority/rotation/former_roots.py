@@ -34,9 +34,10 @@ from caserver.server.holders.census import AFTER_RESTORE, Census, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.excusals import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
-from caserver.server.holders.reasons import WORDS, Reason
+from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import Goal
+from caserver.server.holders.secret_words import words_of
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership
@@ -503,22 +504,22 @@ def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> 
     timing = Timing.of(state, now, RENEW_WINDOW_MIN)
     evidence, names = (
         weigh(state, census, Goal.without(state, gone), timing, going=gone),
-        defaultdict[str, list[str]](list),
+        defaultdict[tuple[str, tuple[str, str]], list[str]](list),
     )
     for each in (
         each for each in evidence.findings if each.reason not in {Reason.MOVING, Reason.NO_NEW_LEAF, Reason.POD}
     ):
         contact = f" (last contact: {format_time(each.last_contact)})" if each.reason == Reason.SILENT else ""
-        names[each.reason].append(f"{each.service} on {each.holder}{contact}")
+        names[each.reason, words_of(each)].append(f"{each.service} on {each.holder}{contact}")
     found = [
         Note(
             NoteCode.HOLDERS_BEHIND,
-            f"{_some(holders)}: {'; '.join(WORDS[reason])}",
+            f"{_some(holders)}: {'; '.join(words)}",
             reason=str(reason),
             holders=holders,
             count=len(holders),
         )
-        for reason, holders in names.items()
+        for (reason, words), holders in names.items()
     ]
     return found + ([READERS] if census.is_bundle_read or evidence.serves_bundle else [])
 

@@ -1,0 +1,65 @@
+"""The problem and the remedy of a finding. A Secret has words of its own, which name its slowest pod."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from caserver.pki.effect_report import Obstacle
+from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.pods import RESTARTED
+from caserver.server.holders.reasons import WORDS, Reason
+
+_LOG = "the log of the signer has the error"
+_START = (
+    "start the signer, and check that it reaches the servers and Kubernetes; "
+    "if the Secret is gone for good, run: caserver holders dismiss 'secret NAMESPACE/NAME'"
+)
+_CORRECT_PORT = "correct the port in check, or the program; {restart}"
+_UNSEEN = (
+    "the Secret is written, but no check has seen the roots in {pod}",
+    "give the Secret a check at a port that asks for client certificates; unless the program reloads it, {restart}",
+)
+_OF_SECRETS: Mapping[str, tuple[str, str]] = {
+    Obstacle.WRITE_FAILED: (
+        "the signer cannot write the Secret",
+        f"check that its namespace exists and has the signer's Role, and that the signer has created it; {_LOG}",
+    ),
+    Obstacle.NOT_LOADED: (
+        "{pod} has not loaded the Secret",
+        "mount it without subPath, and let the program reload it; otherwise, for each change of the Secret, {restart}",
+    ),
+    Obstacle.CHECK_FAILED: (
+        "the signer cannot check {pod}",
+        f"check the Service in check, the signer's Role, and that no NetworkPolicy blocks the signer; {_LOG}",
+    ),
+    Obstacle.WRONG_CLOCK: ("its new leaf is invalid by the clock of the signer", "set the clock of its node right"),
+    Obstacle.NO_LEAF: (
+        "the signer's order of a new leaf fails",
+        f"it tries again by itself; if that lasts, check that its token allows the service; {_LOG}",
+    ),
+    Obstacle.LOADING: ("kubelets and programs get time to load the Secret", "wait"),
+    Reason.SILENT: ("its signer has not confirmed the change", _START),
+    Reason.AWAY: ("its signer is out of contact, and its pods may still run", _START),
+    Reason.DENIED: ("its service is denied, so it gets no new leaf", "allow the service, or remove it from the signer"),
+    Reason.REMOVED: ("the signer no longer keeps the Secret", "delete the Secret, and stop the pods that use it"),
+    Reason.PORT_CLOSED: ("the Secret is written, but the port in check is closed at {pod}", _CORRECT_PORT),
+    Reason.OTHER_PROTOCOL: ("check has never got a TLS handshake from {pod}", _CORRECT_PORT),
+    Reason.WRITTEN: _UNSEEN,
+    Reason.DELIVERED: _UNSEEN,
+}
+
+
+def words_of(finding: FullFinding) -> tuple[str, str]:
+    """Return the problem and the remedy."""
+    if not (finding.is_secret and finding.reason in _OF_SECRETS):
+        return WORDS.get(finding.reason, WORDS[Reason.OTHER])
+    problem, remedy = _OF_SECRETS[finding.reason]
+    pod = f"the pod {finding.pod}" if finding.pod else "its pods"
+    return problem.format(pod=pod), remedy.format(restart=_restart(finding, pod))
+
+
+def _restart(finding: FullFinding, pod: str) -> str:
+    """Any caller can name a pod, so no command deletes one."""
+    if not finding.pod or finding.workload.partition("/")[0] not in RESTARTED:
+        return f"restart {pod}"
+    return f"run `kubectl -n {finding.pod.partition('/')[0]} rollout restart {finding.workload}`"
