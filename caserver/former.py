@@ -28,6 +28,8 @@ MODULES = {
     "consul_snapshot": "server.imports.consul",
     "legacy": "server.imports.first_release",
     "kubernetes": "host.signer",
+    "kubernetes.signer": "host.signer_process",
+    "host.signer.signer": "host.signer_process",
     "workload": "host.workload",
     **_moved("", "common.", "backoff environment net telemetry text"),
     **_moved("", "common.text.", "fields pem quoting text_files untrusted_json"),

@@ -179,6 +179,11 @@ class Feed:
         return max(0.0, memory.due.get(leaf.service, inf) - self._clock.monotonic()) if self._usable_roots() else inf
 
     @property
+    def has_contact(self) -> bool:
+        """Whether the last question for the roots has got an acceptable answer."""
+        return self._memory.last_answer is not None and not self._problems.get(_BUNDLE)
+
+    @property
     def bundles_problem(self) -> str:
         """Why the last attempt to get the bundles of partners and JWT-SVIDs failed; empty if it did not."""
         return self._problems.get(_PARTNERS, "")

@@ -81,7 +81,7 @@ ROOMS = {
         "state.machine",
         "state.stored",
     ),
-    "host": ("signer", "workload"),
+    "host": ("signer_process", "signer", "workload"),
     "common": (
         "settings",
         "former_sentences",

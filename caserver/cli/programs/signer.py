@@ -13,8 +13,9 @@ def _signer(parsed: Parsed, environ: Mapping[str, str]) -> int:
         raise UsageError("name the settings with -config-file; see `caserver help pods`")
     with loading():
         # Imported here because they load aiohttp and the certificate library.
-        from caserver.host.signer import settings, signer  # noqa: PLC0415
-    return signer.run(settings.read_settings(parsed.texts("config-file"), environ))
+        from caserver.host import signer_process  # noqa: PLC0415
+        from caserver.host.signer import settings  # noqa: PLC0415
+    return signer_process.run(settings.read_settings(parsed.texts("config-file"), environ))
 
 
 _FILE = Flag(
@@ -28,9 +29,10 @@ _FILE = Flag(
 COMMANDS = (
     Command(
         words="signer",
-        description="Run the signer, which gives certificates to the pods of Kubernetes. The signer answers "
-        "PodCertificateRequests, and publishes the roots as a ClusterTrustBundle. "
-        "`caserver help kubernetes` deploys the signer, and `caserver help pods` has its settings.",
+        description="Run the signer, which gives certificates to the pods of Kubernetes. The signer keeps "
+        "Secrets, and checks that their pods load them. With pod certificates, it answers PodCertificateRequests, and "
+        "publishes the roots as a ClusterTrustBundle. `caserver help kubernetes` deploys the signer, and "
+        "`caserver help secrets` and `caserver help pods` have its settings.",
         example="caserver signer -config-file=/etc/caserver/conf.d",
         flags=(("Options", (_FILE,)),),
         run=_signer,

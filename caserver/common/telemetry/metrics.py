@@ -243,8 +243,20 @@ SIGNER_ANSWERS = _counter(
 SIGNER_PROBLEM = _gauge(
     "caserver.signer.problem",
     "The value is 1 if one task of the signer fails. The label names the task: watch (reading the requests), roots "
-    "(publishing the roots), leaves (getting leaves from the servers), or holders (reporting deleted pods).",
+    "(publishing the roots), leaves (getting leaves from the servers), holders (reporting deleted pods), or secrets "
+    "(keeping the Secrets).",
     "part",
+)
+SECRET_EXPIRY = _gauge(
+    "caserver.signer.secret_expiry_seconds",
+    "The number of seconds until the leaf in a Secret expires. It is 0 without a leaf. Only the signer that keeps the "
+    "Secrets has this metric.",
+    "secret",
+)
+SECRET_PROBLEM = _gauge(
+    "caserver.signer.secret_problem",
+    "The value is 1 if a Secret gets no new leaf, if the signer cannot write it, or if the check of a pod fails.",
+    "secret",
 )
 
 METRICS: tuple[Metric, ...] = tuple(each for each in globals().values() if isinstance(each, Metric))

@@ -13,17 +13,19 @@ from caserver.host.signer.objects import GROUP, REQUESTS, VERSIONS, Object, Page
 
 JSON = "application/json"
 _METADATA = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
-_RUNNING = "status.phase!=Succeeded,status.phase!=Failed"
+RUNNING = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
 _PAGE = 250  # objects in an answer
+_GRANT = "check that the namespace exists, and that the signer has its role; the Helm chart creates the roles"
 _T = TypeVar("_T")
 
 
 class KubernetesError(Exception):
     """A call has failed. ``status`` is 0 without an answer."""
 
-    def __init__(self, text: str, status: int = 0) -> None:
+    def __init__(self, text: str, status: int = 0, remedy: str = "") -> None:
         super().__init__(text)
         self.status = status
+        self.remedy = remedy or (_GRANT if status == HTTPStatus.FORBIDDEN else "")
 
 
 class Transport(Protocol):
@@ -49,7 +51,7 @@ class Kubernetes:
 
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
-        self._uid = ""
+        self._uids: dict[str, str] = {}
 
     async def read(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None, accept: str = JSON) -> _T:
         """Return an object."""
@@ -64,9 +66,9 @@ class Kubernetes:
                 raise
             return None
 
-    async def write(self, method: str, path: str, document: Mapping[str, Any]) -> None:
-        """Create or replace an object."""
-        await self.transport.call(method, path, {}, msgspec.json.encode(document), JSON)
+    async def write(self, method: str, path: str, document: Mapping[str, Any]) -> bytes:
+        """Create, replace or patch an object, and return its new form."""
+        return await self.transport.call(method, path, {}, msgspec.json.encode(document), JSON)
 
     async def version_of(self, resource: str) -> str:
         """Return the newest version in which the cluster offers a resource of certificates."""
@@ -93,14 +95,15 @@ class Kubernetes:
                     return found, bytes(each), older
         return None
 
-    async def uid(self) -> str:
-        """Return a name of the cluster that no other one has."""
-        self._uid = self._uid or (await self.read("/api/v1/namespaces/kube-system", Object)).metadata.uid
-        return self._uid
+    async def uid(self, namespace: str = "kube-system") -> str:
+        """Return the UID of a namespace, which no other cluster has."""
+        if namespace not in self._uids:
+            self._uids[namespace] = (await self.read(f"/api/v1/namespaces/{namespace}", Object)).metadata.uid
+        return self._uids[namespace]
 
-    async def pages(self, path: str, selector: str, accept: str = JSON) -> AsyncIterator[Page]:
-        """Yield the list of the objects with some fields. It has every change from before the call."""
-        query = {"fieldSelector": selector, "limit": str(_PAGE)}
+    async def pages(self, path: str, selectors: Mapping[str, str], accept: str = JSON) -> AsyncIterator[Page]:
+        """Yield the list of the objects with some fields or labels. It has every change from before the call."""
+        query = {**selectors, "limit": str(_PAGE)}
         while True:
             yield (page := await self.read(path, Page, query, accept))
             if not page.metadata.continue_:
@@ -109,7 +112,7 @@ class Kubernetes:
 
     async def running_pods(self, namespace: str) -> set[str]:
         """Return the UIDs of the pods that have not ended."""
-        pages = self.pages(f"/api/v1/namespaces/{namespace}/pods", _RUNNING, _METADATA)
+        pages = self.pages(f"/api/v1/namespaces/{namespace}/pods", RUNNING, _METADATA)
         return {decoded(each, Object).metadata.uid async for page in pages for each in page.items or ()}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -20,7 +21,8 @@ from caserver.host.signer.objects import Failure
 from caserver.host.signer.settings import APIServer
 from caserver.pki.tls import backend_context
 
-_CONNECTIONS = 16
+_CALLS_MAX = 16  # at once
+_PATCH = "application/merge-patch+json"
 _ANSWER_TIME = 10.0  # seconds, after a connection is free
 _LINE_MAX = 2 << 20  # bytes; etcd stores no larger object
 _SHOWN_MAX = 400  # characters of an error
@@ -33,16 +35,17 @@ class HTTPS:
         self._endpoint, self._clock = endpoint, clock
         self._tls: tuple[str, ssl.SSLContext] | None = None  # with the content of the file
         self._ahead = clock.now().timestamp() - clock.monotonic()
+        self._calls = asyncio.Semaphore(_CALLS_MAX)
         self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=_CONNECTIONS),
-            headers={"User-Agent": f"caserver/{release()}", "Content-Type": JSON},
+            connector=aiohttp.TCPConnector(limit=0),  # each watch keeps a connection
+            headers={"User-Agent": f"caserver/{release()}"},
             read_bufsize=_LINE_MAX // 2,
         )
 
     async def call(self, method: str, path: str, query: Mapping[str, str], body: bytes | None, accept: str) -> bytes:
         """Return the body of the answer."""
         timeout = aiohttp.ClientTimeout(3 * _ANSWER_TIME, sock_connect=_ANSWER_TIME, sock_read=_ANSWER_TIME)
-        async with self._answer(method, path, query, body, accept, timeout) as answer:
+        async with self._calls, self._answer(method, path, query, body, accept, timeout) as answer:
             return await answer.read()
 
     @asynccontextmanager
@@ -77,7 +80,11 @@ class HTTPS:
                 self._endpoint.address + path,
                 params=query,
                 data=body,
-                headers={"Authorization": f"Bearer {token}", "Accept": accept},
+                headers={
+                    "Authorization": f"Bearer {token}",
+                    "Accept": accept,
+                    "Content-Type": _PATCH if method == "PATCH" else JSON,
+                },
                 ssl=tls,
                 timeout=limits,
                 allow_redirects=False,

@@ -17,11 +17,11 @@ _WORKLOAD = re.compile(r"[a-z0-9]{1,63}/[a-z0-9][-a-z0-9.]{0,252}")
 _VERDICTS = ("Issued", "Denied", "Failed")
 
 
-class _Shape(Struct, frozen=True, rename="camel"):
+class Shape(Struct, frozen=True, rename="camel"):
     """Base of the objects. Unknown members are ignored."""
 
 
-class Owner(_Shape, frozen=True):
+class Owner(Shape, frozen=True):
     """Reference to the object that has created another one."""
 
     kind: str
@@ -29,7 +29,7 @@ class Owner(_Shape, frozen=True):
     controller: bool = False
 
 
-class Metadata(_Shape, frozen=True):
+class Metadata(Shape, frozen=True):
     """Metadata of an object, or of a list."""
 
     name: str = ""
@@ -43,7 +43,7 @@ class Metadata(_Shape, frozen=True):
     continue_: str = field(name="continue", default="")
 
 
-class Object(_Shape, frozen=True):
+class Object(Shape, frozen=True):
     """Any object."""
 
     metadata: Metadata
@@ -55,27 +55,27 @@ class Page(Object, frozen=True):
     items: tuple[Raw, ...] | None = None
 
 
-class Resources(_Shape, frozen=True):
+class Resources(Shape, frozen=True):
     """The resources of one version of a group."""
 
     resources: tuple[Metadata, ...] = ()
 
 
-class Failure(_Shape, frozen=True):
+class Failure(Shape, frozen=True):
     """An error, as the body of an answer or in a watch."""
 
     message: str
     code: int = 0
 
 
-class WatchEvent(_Shape, frozen=True):
+class WatchEvent(Shape, frozen=True):
     """One line of a watch."""
 
     type: str
     object: Raw
 
 
-class RequestSpec(_Shape, frozen=True):
+class RequestSpec(Shape, frozen=True):
     """The wish of a kubelet. It has a CSR from Kubernetes 1.36 on, and a key with a proof before."""
 
     pod_name: str
@@ -94,13 +94,13 @@ class RequestSpec(_Shape, frozen=True):
         return bool(self.csr or self.pkix_public_key)
 
 
-class Condition(_Shape, frozen=True):
+class Condition(Shape, frozen=True):
     """One fact in a status."""
 
     type: str
 
 
-class RequestStatus(_Shape, frozen=True):
+class RequestStatus(Shape, frozen=True):
     """The answer of a signer."""
 
     conditions: tuple[Condition, ...] | None = None
@@ -124,7 +124,7 @@ class Request(Object, frozen=True):
         return f"{self.metadata.namespace}/{self.spec.pod_name}"
 
 
-class PodSpec(_Shape, frozen=True):
+class PodSpec(Shape, frozen=True):
     """Account, node and volumes of a pod."""
 
     service_account_name: str = ""
@@ -132,17 +132,14 @@ class PodSpec(_Shape, frozen=True):
     volumes: tuple[dict[str, Any], ...] = ()
 
 
-class PodStatus(_Shape, frozen=True):
+class PodStatus(Shape, frozen=True):
     """How far a pod is."""
 
     phase: str = "Pending"
 
 
-class Pod(Object, frozen=True):
-    """A pod."""
-
-    spec: PodSpec
-    status: PodStatus = PodStatus()
+class Owned(Object, frozen=True):
+    """An object that a controller may have created."""
 
     @property
     def workload(self) -> str:
@@ -155,13 +152,20 @@ class Pod(Object, frozen=True):
             found = f"deployment/{owner.name.removesuffix(suffix)}"
         return found if _WORKLOAD.fullmatch(found) else ""  # the author of a pod can name any owner
 
+
+class Pod(Owned, frozen=True):
+    """A pod."""
+
+    spec: PodSpec
+    status: PodStatus = PodStatus()
+
     def projections(self, signer_name: str) -> int:
         """Return the number of leaves that the pod wants from a signer."""
         sources = (each for volume in self.spec.volumes for each in volume.get("projected", {}).get("sources") or ())
         return sum(each.get("podCertificate", {}).get("signerName") == signer_name for each in sources)
 
 
-class BundleSpec(_Shape, frozen=True):
+class BundleSpec(Shape, frozen=True):
     """Roots in PEM."""
 
     trust_bundle: str = ""

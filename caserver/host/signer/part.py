@@ -38,11 +38,15 @@ class Dependencies:
 class Part:
     """Repeats a round of work for ever. No failure ends it."""
 
-    def __init__(self, dependencies: Dependencies, name: str, task: str) -> None:
-        """``task`` continues the words "cannot" in the log."""
+    def __init__(
+        self, dependencies: Dependencies, name: str, task: str, *, retry_within: float = _RETRY[1], **subject: str
+    ) -> None:
+        """``task`` continues the words "cannot" in the log, whose lines also get the keys of ``subject``."""
         self.name, self._task = name, task
         self.problem = ""
-        self._clock, self._backoff = dependencies.clock, Backoff(*_RETRY, dependencies.entropy)
+        self._subject = subject
+        self._clock = dependencies.clock
+        self._backoff = Backoff(_RETRY[0], retry_within, dependencies.entropy)
 
     async def repeat(self, work: Callable[[], Awaitable[None]]) -> None:
         """Call ``work`` again and again, after a failure with a backoff."""
@@ -51,9 +55,9 @@ class Part:
                 await work()
                 continue
             except (ClientError, KubernetesError) as exc:
-                self._note(f"{exc}; {exc.remedy}" if isinstance(exc, ClientError) and exc.remedy else str(exc))
+                self._note(f"{exc}; {exc.remedy}" if exc.remedy else str(exc))
             except Exception as exc:  # noqa: BLE001 - it is logged
-                _log.exception("unexpected error", part=self.name)
+                _log.exception("unexpected error", part=self.name, **self._subject)
                 self._note(repr(exc))
             await self._clock.sleep(self._backoff.next())
 
@@ -62,9 +66,9 @@ class Part:
         self._backoff.reset()
         if self.problem:
             self.problem = ""
-            _log.info(f"can {self._task} again")
+            _log.info(f"can {self._task} again", **self._subject)
 
     def _note(self, problem: str) -> None:
         if problem != self.problem:
             self.problem = problem
-            _log.warning(f"cannot {self._task}", error=problem)
+            _log.warning(f"cannot {self._task}", error=problem, **self._subject)

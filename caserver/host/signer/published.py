@@ -46,11 +46,8 @@ class Published(Struct, frozen=True):
     bundle: TrustBundle
 
     def is_older(self, other: Published) -> bool:
-        """Return whether it only lacks withdrawals that the other one has, as after a restore of etcd."""
-        own, its = self.memory.trust, other.memory.trust
-        return (
-            own.trust_domain == its.trust_domain and own.returns == its.returns and {*own.withdrawn} < {*its.withdrawn}
-        )
+        """Return whether it only lacks withdrawals that the other one has."""
+        return lacks_withdrawals(self.memory.trust, other.memory.trust)
 
     def waits_for(self, leaf: Leaf, time: float) -> float | None:
         """Return the seconds until running pods accept a leaf; None if it leads to no published root."""
@@ -61,6 +58,12 @@ class Published(Struct, frozen=True):
         if not self.bundle.accepts(leaf):
             return None
         return max(arriving.values()) if known else 0.0  # without a known root, waiting would only prolong an outage
+
+
+def lacks_withdrawals(one: Trust, other: Trust) -> bool:
+    """Return whether a memory only lacks withdrawals that another one has, as after a restore of etcd."""
+    is_same = (one.trust_domain, one.returns) == (other.trust_domain, other.returns)
+    return is_same and {*one.withdrawn} < {*other.withdrawn}
 
 
 def read_published(stored: Bundle) -> Published | None:

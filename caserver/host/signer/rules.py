@@ -15,8 +15,8 @@ from caserver.common.text.fields import Fault, Fields
 from caserver.errors import InvalidRequest
 from caserver.pki.spiffe import check_service_name
 
-_NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
-_ACCOUNT = re.compile(rf"{_NAMESPACE}/[a-z0-9](?:[-a-z0-9.]{{0,251}}[a-z0-9])?")
+NAMESPACE = r"[a-z0-9](?:[-a-z0-9]{0,61}[a-z0-9])?"
+OBJECT_NAME = re.compile(rf"{NAMESPACE}/[a-z0-9](?:[-a-z0-9.]{{0,251}}[a-z0-9])?")
 _LONGEST_ACCOUNT = "a" * 253
 
 
@@ -52,12 +52,12 @@ def read_rules(top: Fields) -> Rules:
 
 def _accounts(top: Fields) -> dict[str, str]:
     accounts = dict[str, str]()
-    for service, fields in _blocks(top, "service", 'accounts = ["NAMESPACE/ACCOUNT"]'):
-        _check_service(fields, "accounts", service)
+    for service, fields in blocks(top, "service", 'accounts = ["NAMESPACE/ACCOUNT"]'):
+        check_service(fields, "accounts", service)
         if not (listed := fields.texts("accounts")):
             fields.fault("accounts", "missing", 'add accounts = ["NAMESPACE/ACCOUNT"]')
         for each in listed:
-            if not _ACCOUNT.fullmatch(each):
+            if not OBJECT_NAME.fullmatch(each):
                 fields.fault("accounts", f'"{each}" is not a service account', 'write it as "NAMESPACE/ACCOUNT"')
             elif accounts.setdefault(each, service) != service:
                 fields.fault("accounts", f"{each} also has the service {accounts[each]}", "give each pod one service")
@@ -66,8 +66,8 @@ def _accounts(top: Fields) -> dict[str, str]:
 
 def _prefixes(top: Fields) -> dict[str, str]:
     prefixes = dict[str, str]()
-    for namespace, fields in _blocks(top, "namespace", 'prefix = "NAMESPACE-"'):
-        if not re.fullmatch(_NAMESPACE, namespace):
+    for namespace, fields in blocks(top, "namespace", 'prefix = "NAMESPACE-"'):
+        if not re.fullmatch(NAMESPACE, namespace):
             fields.fault("prefix", f'"{namespace}" is not a namespace', "name one namespace, without a pattern")
         if not fields.has("prefix"):
             fields.fault(
@@ -75,7 +75,7 @@ def _prefixes(top: Fields) -> dict[str, str]:
             )
         else:
             prefixes[namespace] = fields.text("prefix") or ""
-            _check_service(fields, "prefix", prefixes[namespace] + _LONGEST_ACCOUNT)
+            check_service(fields, "prefix", prefixes[namespace] + _LONGEST_ACCOUNT)
     # In this order, a prefix of any later one is also a prefix of the next one.
     for one, other in pairwise(sorted(prefixes, key=prefixes.__getitem__)):
         if prefixes[other].startswith(prefixes[one]):
@@ -84,7 +84,8 @@ def _prefixes(top: Fields) -> dict[str, str]:
     return prefixes
 
 
-def _blocks(top: Fields, kind: str, example: str) -> Iterator[tuple[str, Fields]]:
+def blocks(top: Fields, kind: str, example: str) -> Iterator[tuple[str, Fields]]:
+    """Yield the name and a reader of each block of a kind; their faults count for ``top``."""
     for name, body in top.mapping(kind).items():
         if not isinstance(body, Mapping):
             top.faults.append(Fault(f"{kind}.{name}", "expected an object", f'write {kind} "NAME" {{ {example} }}'))
@@ -95,7 +96,8 @@ def _blocks(top: Fields, kind: str, example: str) -> Iterator[tuple[str, Fields]
         top.faults += fields.faults
 
 
-def _check_service(fields: Fields, key: str, service: str) -> None:
+def check_service(fields: Fields, key: str, service: str) -> None:
+    """Add a fault of ``key`` if a service cannot have this name."""
     try:
         check_service_name(service)
     except InvalidRequest as exc:

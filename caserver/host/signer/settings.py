@@ -9,13 +9,15 @@ from pathlib import Path
 from msgspec import Struct
 
 from caserver.client.client import ClientSettings
-from caserver.common.pod_times import REFRESH_MARGIN
+from caserver.common.pod_times import REFRESH_MARGIN, SECRET_DELAY
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import LOG_SETTINGS, read_log_level
 from caserver.common.text.fields import Fields
 from caserver.common.text.setting import Setting, Shape
+from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import InvalidConfig
 from caserver.host.signer.rules import Rules, read_rules
+from caserver.host.signer.secret_blocks import SecretBlock, read_secret_blocks
 from caserver.host.workload.access import Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
     absolute_path,
@@ -25,6 +27,7 @@ from caserver.host.workload.access_settings import (
     read_seconds,
     read_trust_domain,
 )
+from caserver.pki.effect_report import DUE_MAX
 
 SIGNER_NAME = "caserver.internal/mesh"
 REFRESH_AFTER = 3600  # seconds
@@ -55,6 +58,17 @@ SETTINGS = (
         "followed by the name of the pod's service account. No prefix may begin with the prefix of another namespace.",
     ),
     Setting(
+        "secret",
+        "A [Secret](secrets.md) that the signer keeps, as `NAMESPACE/NAME`. The block has the `service` of its leaf, and "
+        "may have a `check`: a list of `SERVICE:PORT` or `NAMESPACE/SERVICE:PORT`, whose endpoints the signer checks.",
+    ),
+    Setting(
+        "secret_delay",
+        "The time that a pod gets to load a changed Secret. A kubelet needs up to 90 seconds. After this time, a checked "
+        "pod without the change counts as failing, and an unchecked pod counts as having the change.",
+        default=float(SECRET_DELAY),
+    ),
+    Setting(
         "signer_name",
         "The name by which pods ask for this signer in their volumes. `rbac.yaml` must have the same name.",
         default=SIGNER_NAME,
@@ -80,7 +94,8 @@ SETTINGS = (
     ),
     Setting(
         "kubernetes",
-        "A block that says how to reach the API server of Kubernetes, with `address`, `ca_file` and `token_file`.",
+        "A block that says how to reach the API server of Kubernetes, with `address`, `ca_file` and `token_file`. "
+        "Its `namespace` is that of the Lease by which signers choose the one that keeps the Secrets.",
         otherwise="the values that Kubernetes gives to the signer's pod",
     ),
     *LOG_SETTINGS,
@@ -97,6 +112,7 @@ class APIServer(Struct, frozen=True):
     address: str  # URL
     ca_file: Path
     token_file: Path
+    namespace: str = ""  # of the signer; only Secrets need it
 
 
 class Settings(Struct, frozen=True):
@@ -113,6 +129,13 @@ class Settings(Struct, frozen=True):
     log_level: str = "info"
     log_json: bool = False
     warnings: tuple[str, ...] = ()
+    secrets: tuple[SecretBlock, ...] = ()
+    secret_delay: float = SECRET_DELAY  # seconds
+
+    @property
+    def serves_pods(self) -> bool:
+        """Whether it answers kubelets and publishes the roots. Secrets alone need neither feature gates nor a ClusterRole."""
+        return bool(self.rules.accounts or self.rules.prefixes) or not self.secrets
 
 
 def read_settings(paths: Sequence[str], environ: Mapping[str, str]) -> Settings:
@@ -120,9 +143,10 @@ def read_settings(paths: Sequence[str], environ: Mapping[str, str]) -> Settings:
     merged = sources.gather(paths, flags={}, environ={}, keys=file_keys(SETTINGS))
     top = Fields(merged.values, exact=True)
     refresh_after = read_seconds(top, "refresh_after", low=REFRESH_MARGIN, high=_REFRESH_MAX)
+    secrets = read_secret_blocks(top)
     settings = Settings(
         access=read_access(top, ClientSettings()),
-        endpoint=_endpoint(top, environ),
+        endpoint=_endpoint(top, environ, needs_namespace=bool(secrets)),
         rules=read_rules(top),
         signer_name=_signer_name(top),
         cluster_name=top.text("cluster_name") or "",
@@ -132,6 +156,8 @@ def read_settings(paths: Sequence[str], environ: Mapping[str, str]) -> Settings:
         log_level=read_log_level(top),
         log_json=top.flag("log_json"),
         warnings=tuple(merged.warnings),
+        secrets=secrets,
+        secret_delay=read_seconds(top, "secret_delay", low=1, high=DUE_MAX) or SECRET_DELAY,
     )
     top.finish()
     if not top.has("servers") and not merged.incomplete:
@@ -152,7 +178,7 @@ def _signer_name(top: Fields) -> str:
     return name
 
 
-def _endpoint(top: Fields, environ: Mapping[str, str]) -> APIServer:
+def _endpoint(top: Fields, environ: Mapping[str, str], *, needs_namespace: bool) -> APIServer:
     fields = Fields(top.mapping("kubernetes"), where="kubernetes", exact=True)
     host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
     address = fields.text("address") or (host and f"https://{f'[{host}]' if ':' in host else host}:{port}")
@@ -163,6 +189,18 @@ def _endpoint(top: Fields, environ: Mapping[str, str]) -> APIServer:
     elif not re.fullmatch(r"https://[^\s/?#@]+(/[^\s?#]*)?", address):
         fields.fault("address", "not the URL of an API server", 'write it as "https://HOST:PORT"')
     ca_file, token_file = absolute_path(fields, "ca_file"), absolute_path(fields, "token_file")
+    namespace = fields.text("namespace") or (_own_namespace() if needs_namespace else "")
+    if namespace and not re.fullmatch(_LABEL, namespace):
+        fields.fault("namespace", f'"{namespace}" is not a namespace', 'write it as "caserver"')
+    elif needs_namespace and not namespace:
+        fields.fault("namespace", "missing", 'run the signer in a pod, or add kubernetes { namespace = "caserver" }')
     fields.finish()
     top.faults += fields.faults
-    return APIServer(address.rstrip("/"), ca_file or _ACCOUNT / "ca.crt", token_file or _ACCOUNT / "token")
+    return APIServer(address.rstrip("/"), ca_file or _ACCOUNT / "ca.crt", token_file or _ACCOUNT / "token", namespace)
+
+
+def _own_namespace() -> str:
+    try:
+        return read_text(_ACCOUNT / "namespace").strip()
+    except Unreadable:
+        return ""

@@ -27,7 +27,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
-from caserver.client.effect import Chain, Roots, Tags, path_of
+from caserver.client.effect import Chain, Roots, is_failure
 from caserver.client.leaf import Leaf
 from caserver.client.probe import Handshake, UnusableIdentity
 from caserver.client.usable import library_problem
@@ -38,7 +38,7 @@ from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.host.workload.check_names import Found, Name, NameSearch
 from caserver.host.workload.commands import RETRY
-from caserver.host.workload.given import Address, Given, read_given, read_worked_at, write_given
+from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
 from caserver.pki.certificates import public_key_der, read_all
@@ -52,7 +52,6 @@ _FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
 _SELDOM = 300.0  # the longest pause at a program with another protocol, which logs each look as an error
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 _RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
-_FORMER_MAX = 4  # identities of earlier times that are kept
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 
 _log = structlog.get_logger("caserver.workload")
@@ -103,10 +102,12 @@ class Check:
         workers: Workers,
         files: Sequence[Path],
         before: Check | None = None,
+        former: Sequence[Given] = (),
     ) -> None:
         """``repeat`` runs one of the commands of the workload again; it also gets the chain that the program shows.
 
         ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
+        An owner that stores them itself gives no files, but ``former``.
         """
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
         self._clock, self._workers, self._files = clock, workers, files
@@ -116,7 +117,8 @@ class Check:
         self.worked_at: frozenset[Address] = before.worked_at if before else frozenset()  # where it got a handshake
         self._saved: tuple[Given, frozenset[Address]] | None = None
         self._is_loading, self._changed = True, asyncio.Event()
-        self._former: dict[Tags, Given] = {}  # the last identity below each root
+        self._former: list[Given] = []
+        self._due_at = -inf  # monotonic
         self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
         self._after_greeting = Backoff(_FAILING, _DAILY)  # a new identity does not reset it
         self.chain: Chain | None = None  # what the program has; None if that is unknown
@@ -126,13 +128,13 @@ class Check:
         self.is_verified = False  # the same, or it shows its roots and has had no others
         self._unseen: _Unseen | None = None  # with it, ``chain`` and ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
-        for each in before.identities if before else ():
+        for each in before.identities if before else former:
             self._remember(each)
 
     @property
     def identities(self) -> list[Given]:
         """The former identities, and then the present one."""
-        return [*self._former.values(), *filter(None, [self._given])]
+        return [*self._former, *filter(None, [self._given])]
 
     @property
     def is_closed(self) -> bool:
@@ -150,8 +152,12 @@ class Check:
         has_result = self.chain is not None or self.obstacle is not None
         return self._given is not None and not (self._is_loading or has_result)
 
-    def expect(self, given: Given | None, *, is_loading: bool) -> None:
-        """Name the identity that the program should have. While a command for it is due, a look would prove nothing."""
+    def expect(self, given: Given | None, *, is_loading: bool, due_at: float = -inf) -> None:
+        """Name the identity that the program should have. While a command for it is due, a look would prove nothing.
+
+        Until the monotonic time ``due_at``, its files may be on their way, so a program without them is only loading.
+        """
+        self._due_at = due_at
         if (given, is_loading) == (self._given, self._is_loading):
             return
         if given != self._given:
@@ -162,15 +168,12 @@ class Check:
         self._changed.set()
 
     def _remember(self, given: Given) -> None:
-        """Keep the last leaf of each root. After a withdrawal, only such a leaf shows that its root is gone."""
-        if root := path_of(given.leaf.chain, given.bundle)[:1]:
-            self._former.pop(root, None)
-            self._former[root] = given
-        self._former = dict([*self._former.items()][-_FORMER_MAX:])
+        self._former = last_of_each_root([*self._former, given])
 
     async def run(self) -> None:
         """Look after each change, and from time to time, until cancelled."""
-        await self._recall()
+        if self._files:
+            await self._recall()
         while True:
             self._changed.clear()
             await self._save()
@@ -187,12 +190,12 @@ class Check:
         worked_at = await self._workers.run(read_worked_at, self._files)
         self.worked_at |= worked_at
         saved, now = await self._workers.run(read_given, self._files), self._clock.now().timestamp()
-        newer, self._former = self._former.values(), {}
+        newer, self._former = self._former, []
         for each in (*(each for each in saved if each.leaf.not_after > now), *newer):
             self._remember(each)
 
     async def _save(self) -> None:
-        if self._given is not None and (self._given, self.worked_at) != self._saved:
+        if self._files and self._given is not None and (self._given, self.worked_at) != self._saved:
             self._saved = self._given, self.worked_at
             await self._workers.run(write_given, self._files, self.identities, self.worked_at)
 
@@ -201,7 +204,7 @@ class Check:
         soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
         seldom = Backoff(_FAILING, _SELDOM)
         while not self._changed.is_set():
-            seen = await self._workers.run(self._look, given, [*self._former.values()], proven)
+            seen = await self._workers.run(self._look, given, self._former, proven)
             await self._save()
             if self._changed.is_set():
                 return
@@ -220,7 +223,7 @@ class Check:
 
     def _note(self, given: Given, seen: _Sight, *, is_loaded: bool) -> None:
         roots = frozenset(given.bundle.roots)
-        before = self.obstacle, self._unseen
+        before = self._problem
         if self._unseen:  # no program has shown them
             self.chain = self.roots = None
         self._unseen = seen.unseen
@@ -230,7 +233,8 @@ class Check:
             self.rules_out_former = self.shows_roots and seen.is_proof
             self.is_verified = self.shows_roots and (seen.is_proof or not seen.needs_proof)
         elif seen.chain:
-            self.obstacle = Obstacle.NOT_LOADED
+            is_in_time = self._clock.monotonic() < self._due_at and self.obstacle is not Obstacle.NOT_LOADED
+            self.obstacle = Obstacle.LOADING if is_in_time else Obstacle.NOT_LOADED
             if seen.has_roots:
                 self.roots = roots
             elif seen.has_roots is False and self.roots == roots:
@@ -239,8 +243,12 @@ class Check:
         else:
             self.obstacle = seen.failure
         self._on_change()
-        if (self.obstacle, self._unseen) != before:
+        if self._problem != before:
             self._log_change(given, seen)
+
+    @property
+    def _problem(self) -> Obstacle | _Unseen | None:
+        return self.obstacle if is_failure(self.obstacle) else self._unseen
 
     def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
         now, workload = self._clock.monotonic(), self._workload
@@ -265,6 +273,8 @@ class Check:
             log.warning("check cannot speak the protocol of the program", error=seen.error, remedy=_OTHER_PORT)
         elif not seen.chain:
             log.warning("cannot check the program", error=seen.error)
+        elif self.obstacle is Obstacle.LOADING:
+            log.info("the program answers again")
         elif self.obstacle is None:
             log.info("the program has its identity again")
         else:

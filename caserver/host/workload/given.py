@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import glob
 import hashlib
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 
+from caserver.client.effect import Tags, path_of
 from caserver.client.leaf import Foreign, Leaf, TrustBundle
 from caserver.common.files import read_regular, replacing
 from caserver.common.text.fields import Secret
@@ -23,6 +24,7 @@ from caserver.host.workload.settings import Settings, Workload
 
 Address = tuple[str, int]
 _CHECKED = ".checked-"
+_FORMER_MAX = 4  # identities of earlier times that are kept
 
 
 class Given(msgspec.Struct, frozen=True):
@@ -37,6 +39,16 @@ class _Entry(Given, frozen=True):
     """An identity in the file. Release 0.4.0 reads the file as a list of ``Given``, so each entry has the addresses."""
 
     worked_at: tuple[Address, ...] = ()
+
+
+def last_of_each_root(identities: Iterable[Given]) -> list[Given]:
+    """Return the identities to keep, the oldest first. After a withdrawal, only such a leaf shows that its root is gone."""
+    found = dict[Tags, Given]()
+    for given in identities:
+        if root := path_of(given.leaf.chain, given.bundle)[:1]:
+            found.pop(root, None)
+            found[root] = given
+    return [*found.values()][-_FORMER_MAX:]
 
 
 def given_files(workload: Workload, state_file: Path | None) -> tuple[Path, ...]:

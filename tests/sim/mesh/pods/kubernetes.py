@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from caserver.client.runtime import Runtime
 from caserver.host.signer.settings import read_settings
-from caserver.host.signer.signer import Signer
+from caserver.host.signer_process import Signer
 from caserver.server.holders.pods import PODS_LEVEL
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import URLS

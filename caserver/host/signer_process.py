@@ -1,38 +1,37 @@
-"""The signer as a process: four loops, its readiness and its metrics. It stores nothing outside of Kubernetes."""
+"""The signer as a process: its duties, its readiness and its metrics. It stores nothing outside of Kubernetes."""
 
 from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Protocol
 
 import structlog
 
 from caserver.client.client import Answer
+from caserver.client.probe import Probe
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from caserver.common.awaiting import first
 from caserver.common.environment import Workers
 from caserver.common.telemetry.metrics import (
-    SIGNER_ANSWERS,
     SIGNER_PROBLEM,
-    SIGNER_WAITED,
-    SIGNER_WAITING,
     Reading,
     prometheus,
 )
 from caserver.common.workers import DetachedWorkers
-from caserver.host.signer.answers import Answers
 from caserver.host.signer.api import Kubernetes, Transport
-from caserver.host.signer.holders import Holders
 from caserver.host.signer.https import HTTPS
 from caserver.host.signer.part import Dependencies
-from caserver.host.signer.roots import Roots
+from caserver.host.signer.pod_certificates import PodCertificates
 from caserver.host.signer.settings import Settings
-from caserver.host.signer.watch import Watch
 from caserver.host.workload.access import check_tls, credentials_of, servers_of
 from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.pages import Pages, serve_pages
+
+if TYPE_CHECKING:
+    from caserver.host.workload.check import Prober
 
 EXIT_FAILED = 1
 
@@ -66,6 +65,7 @@ async def _serve(settings: Settings) -> None:
         listening = settings.metrics and await serve_pages(settings.metrics, pages)
         _log.info("signer started", signer_name=settings.signer_name, servers=", ".join(settings.access.servers))
         await first(stopping.wait(), signer.run())
+        await signer.leave()
     finally:
         if listening:
             listening.close()
@@ -73,43 +73,73 @@ async def _serve(settings: Settings) -> None:
     _log.info("signer stopped")
 
 
+class Duty(Protocol):
+    """One of the two tasks of a signer: pod certificates, or Secrets."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+
+    async def leave(self) -> None:
+        """Hand the work over to another signer, after ``run`` has ended."""
+
+    def is_ready(self) -> bool:
+        """Return whether it has shown that it can work."""
+
+    @property
+    def problems(self) -> dict[str, str]:
+        """The problem of each loop; empty if it works."""
+
+    def readings(self) -> Iterator[Reading]:
+        """Yield its own metrics."""
+
+
 class Signer:
     """Gives the pods of one cluster their leaves and roots."""
 
-    def __init__(self, settings: Settings, transport: Transport, runtime: Runtime, workers: Workers) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        transport: Transport,
+        runtime: Runtime,
+        workers: Workers,
+        probe: Callable[[tuple[str, int]], Prober] = Probe,
+    ) -> None:
         access = settings.access
         self._servers: Servers = servers_of(access, credentials_of(access, self._send_login, runtime), runtime=runtime)
         dependencies = Dependencies(
             settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers
         )
-        self._roots = Roots(dependencies)
-        self._holders = Holders(dependencies, self._roots)
-        self._watch = Watch(dependencies, self._holders.delivered)
-        self._answers = Answers(dependencies, self._watch, self._roots)
-        self._loops = self._watch, self._roots, self._answers, self._holders
+        self._duties: list[Duty] = [PodCertificates(dependencies)] if settings.serves_pods else []
+        if settings.secrets:
+            from caserver.host.signer.tls_secrets.keeper import Keeper  # noqa: PLC0415 - pod certificates need none of it
+
+            self._duties.append(Keeper(dependencies, probe))
 
     async def run(self) -> None:
         """Work until cancelled."""
         try:
-            await first(*(each.run() for each in self._loops))
+            await first(*(duty.run() for duty in self._duties))
         finally:
             self._servers.close()
 
+    async def leave(self) -> None:
+        """Let another signer take over at once, after ``run`` has ended."""
+        for duty in self._duties:
+            await duty.leave()
+
     def is_ready(self) -> bool:
-        """Whether the watch works, and the roots were published."""
-        return self._watch.is_open and self._roots.confirmed.is_set()
+        """Whether each duty is ready."""
+        return all(duty.is_ready() for duty in self._duties)
 
     @property
     def problems(self) -> dict[str, str]:
         """The problem of each loop; empty if it works."""
-        return {each.part.name: each.part.problem for each in self._loops}
+        return {name: problem for duty in self._duties for name, problem in duty.problems.items()}
 
     def readings(self) -> Iterator[Reading]:
         """Yield the metrics."""
-        waiting = self._watch.waiting.values()
-        yield Reading(SIGNER_WAITING, len(waiting))
-        yield Reading(SIGNER_WAITED, max([0, *(int(self._answers.age(each)) for each in waiting)]))
-        yield from (Reading(SIGNER_ANSWERS, count, {"result": name}) for name, count in self._answers.results.items())
+        for duty in self._duties:
+            yield from duty.readings()
         yield from (Reading(SIGNER_PROBLEM, bool(problem), {"part": name}) for name, problem in self.problems.items())
 
     def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:

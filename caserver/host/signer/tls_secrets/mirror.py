@@ -1,0 +1,85 @@
+"""A table of the objects of one kind in one namespace. The signer has no right to watch all namespaces at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from http import HTTPStatus
+from math import inf
+from typing import Generic, TypeVar
+
+import msgspec
+
+from caserver.host.signer.api import KubernetesError, decoded
+from caserver.host.signer.following import Follower
+from caserver.host.signer.objects import Object
+from caserver.host.signer.part import Dependencies, Part
+
+STALE_AFTER = 12.0  # seconds without a list or watch, from which a table proves nothing
+_T = TypeVar("_T")
+
+
+class Mirror(Follower, Generic[_T]):
+    """Keeps the part of each object that the signer needs."""
+
+    def __init__(
+        self,
+        dependencies: Dependencies,
+        path: str,
+        selectors: Mapping[str, str],
+        *,
+        read: Callable[[msgspec.Raw], _T],
+        on_change: Callable[[str], object],
+    ) -> None:
+        """``path`` ends with the namespace and the resource. ``on_change`` gets the name of an object."""
+        *_, namespace, resource = path.split("/")
+        super().__init__(
+            dependencies, Part(dependencies, "secrets", f"watch {resource}", namespace=namespace), selectors
+        )
+        self._list_path = path
+        self._read = read
+        self._on_change = on_change
+        self._lost_at = -inf  # monotonic; when the table was last current
+        self.objects: dict[str, _T] = {}  # by name
+        self.is_refused = False  # only an operator can help
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the table has not been current for longer than a usual retry takes."""
+        return not self.is_current and self._dependencies.clock.monotonic() > self._lost_at + STALE_AFTER
+
+    async def _list(self) -> None:
+        try:
+            await super()._list()
+        except KubernetesError as exc:
+            self.is_refused = exc.status == HTTPStatus.FORBIDDEN
+            raise
+        self.is_refused = False
+
+    async def _follow(self) -> None:
+        try:
+            await super()._follow()
+        finally:
+            self._lost_at = self._dependencies.clock.monotonic()
+
+    async def _locate(self) -> str:
+        return self._list_path
+
+    def _note(self, data: msgspec.Raw, *, is_deleted: bool = False) -> str:
+        name = decoded(data, Object).metadata.name
+        if is_deleted:
+            self._drop(name)
+        elif (found := self._read(data)) != self.objects.get(name):
+            self.objects[name] = found
+            self._on_change(name)
+        return name
+
+    def _keep_only(self, keys: Collection[str]) -> None:
+        for name in [name for name in self.objects if name not in keys]:
+            self._drop(name)
+
+    def _drop(self, name: str) -> None:
+        self.objects.pop(name, None)
+        self._on_change(name)
+
+    def _on_news(self) -> None:
+        """Do nothing: only a changed object is news."""

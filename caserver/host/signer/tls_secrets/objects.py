@@ -1,0 +1,120 @@
+"""The objects of Kubernetes that Secrets need, with the members that the signer reads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from msgspec import field
+
+from caserver.host.signer.objects import Metadata, Object, Owned, Shape
+
+SERVICE_LABEL = "kubernetes.io/service-name"  # of an EndpointSlice
+
+
+class SecretObject(Object, frozen=True):
+    """A Secret."""
+
+    data: dict[str, bytes] = field(default_factory=dict)
+
+    def __repr__(self) -> str:
+        return f"Secret({self.metadata.name})"
+
+
+class LeaseSpec(Shape, frozen=True):
+    """The holder of a Lease."""
+
+    holder_identity: str = ""
+
+
+class LeaseObject(Object, frozen=True):
+    """A Lease."""
+
+    spec: LeaseSpec = LeaseSpec()
+
+
+class Port(Shape, frozen=True):
+    """A port of a Service, or the port with the same name at its endpoints."""
+
+    name: str = ""
+    port: int = 0
+    protocol: str = "TCP"
+
+
+class ServiceSpec(Shape, frozen=True):
+    """The ports of a Service."""
+
+    ports: tuple[Port, ...] = ()
+
+
+class Service(Object, frozen=True):
+    """A Service."""
+
+    spec: ServiceSpec = ServiceSpec()
+
+
+class Conditions(Shape, frozen=True):
+    """The state of an endpoint."""
+
+    ready: bool = True
+
+
+class Endpoint(Shape, frozen=True):
+    """One address behind a Service."""
+
+    addresses: tuple[str, ...]
+    conditions: Conditions = Conditions()
+    target_ref: Metadata = Metadata()
+
+
+class EndpointSlice(Object, frozen=True):
+    """Some endpoints of a Service, also unready and terminating ones."""
+
+    address_type: str
+    endpoints: tuple[Endpoint, ...] | None = None
+    ports: tuple[Port, ...] | None = None
+
+
+class _Reference(Shape, frozen=True):
+    name: str = ""
+    secret_name: str = ""  # in a plain volume
+
+
+class _Source(Shape, frozen=True):
+    """A volume, a part of a projected volume, or a variable. Each has one of these members at most."""
+
+    secret: _Reference | None = None
+    secret_ref: _Reference | None = None
+    secret_key_ref: _Reference | None = None
+    projected: _Source | None = None
+    value_from: _Source | None = None
+    sources: tuple[_Source, ...] | None = None
+
+    def secrets(self) -> Iterator[str]:
+        if reference := self.secret or self.secret_ref or self.secret_key_ref:
+            yield reference.secret_name or reference.name
+        for inner in filter(None, (self.projected, self.value_from, *(self.sources or ()))):
+            yield from inner.secrets()
+
+
+class _Container(Shape, frozen=True):
+    env: tuple[_Source, ...] = ()
+    env_from: tuple[_Source, ...] = ()
+
+
+class _PodSpec(Shape, frozen=True):
+    volumes: tuple[_Source, ...] = ()
+    containers: tuple[_Container, ...] = ()
+    init_containers: tuple[_Container, ...] = ()
+
+
+class PodWithSecrets(Owned, frozen=True):
+    """A pod."""
+
+    spec: _PodSpec
+
+    @property
+    def secrets(self) -> frozenset[str]:
+        """The names of the Secrets in its volumes and variables."""
+        containers = *self.spec.containers, *self.spec.init_containers
+        variables = (variable for container in containers for variable in (*container.env, *container.env_from))
+        return frozenset(name for source in (*self.spec.volumes, *variables) for name in source.secrets())

@@ -1,0 +1,172 @@
+"""Keeps one Secret equal to its identity, and knows when its pods should have each version."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from http import HTTPStatus
+from math import inf
+
+import structlog
+from msgspec import Struct
+
+from caserver.client.model.trust import Stamp
+from caserver.common.text.times import format_time
+from caserver.host.signer.api import KubernetesError, decoded
+from caserver.host.signer.part import Dependencies, Part
+from caserver.host.signer.secret_blocks import SecretBlock
+from caserver.host.signer.tls_secrets import content
+from caserver.host.signer.tls_secrets.lease import Lease
+from caserver.host.signer.tls_secrets.objects import SecretObject
+from caserver.host.workload.given import Given
+
+_PAUSE = 1.0  # seconds between two writes, in case another program changes the Secret back
+_RETRY_WITHIN = 30.0  # seconds; a thousand Secrets may fail at once
+
+_log = structlog.get_logger("caserver.signer")
+
+
+class Version(Struct, frozen=True):
+    """An identity that the Secret has had."""
+
+    given: Given
+    written_at: float  # epoch seconds of Kubernetes
+    due_at: float  # monotonic; by then, running pods should have it
+
+
+class Writer:
+    """Writes one Secret whenever it differs from ``wanted``."""
+
+    def __init__(
+        self,
+        dependencies: Dependencies,
+        block: SecretBlock,
+        lease: Lease,
+        writes: asyncio.Semaphore,
+        on_change: Callable[[], object],
+    ) -> None:
+        """All writers share ``writes``."""
+        self._dependencies = dependencies
+        self._clock = dependencies.clock
+        self._signer = dependencies.settings.endpoint.namespace
+        self._lease = lease
+        self._writes = writes
+        self._on_change = on_change
+        self._list_path = f"/api/v1/namespaces/{block.namespace}/secrets"
+        self._stored: SecretObject | None = None
+        self._must_read = False  # the last write has failed, so the Secret may be different
+        self._changed = asyncio.Event()
+        self._versions: list[Version] = []  # the oldest first
+        self.block = block
+        self.part = Part(dependencies, "secrets", "write the Secret", retry_within=_RETRY_WITHIN, secret=block.title)
+        self.wanted: Given | None = None
+        self.stamp = Stamp()  # of the leaf
+        self.former: list[Given] = []  # for the check
+        self.differs_since = inf  # monotonic; since when the Secret lacks ``wanted``
+
+    @property
+    def latest(self) -> Version | None:
+        """The last identity that the signer has written, or has found in the Secret at its start."""
+        return self._versions[-1] if self._versions else None
+
+    def due_version(self) -> Given | None:
+        """Return the identity that each running pod should have by now; None if that is unknown."""
+        now = self._clock.monotonic()
+        return next((version.given for version in reversed(self._versions) if version.due_at <= now), None)
+
+    def next_due_at(self) -> float:
+        """Return the monotonic time at which ``due_version`` changes."""
+        now = self._clock.monotonic()
+        return min((version.due_at for version in self._versions if version.due_at > now), default=inf)
+
+    def want(self, given: Given, stamp: Stamp) -> None:
+        """Take the identity that the Secret should have."""
+        self.wanted = given
+        self.stamp = stamp
+        self._compare()
+
+    def see(self, stored: SecretObject | None) -> None:
+        """Take the latest form of the Secret."""
+        self._stored = stored
+        if stored and not self._versions and (mark := content.mark_of(stored, self.block, self._signer)):
+            self._adopt(stored, mark)
+        self._compare()
+
+    async def run(self) -> None:
+        """Write each change, until cancelled."""
+        await self.part.repeat(self._round)
+
+    def _adopt(self, stored: SecretObject, mark: content.Mark) -> None:
+        """Continue where another signer has stopped, so that a restart replaces no key."""
+        if given := content.read_identity(stored.data, self.block.service):
+            self._add_version(given, min(mark.written_at, self._dependencies.kubernetes.transport.time()))
+            self.former = content.read_former(stored.data) if self.block.checks else []
+            self.stamp = self.stamp if self.wanted else mark.stamp
+
+    def _add_version(self, given: Given, written_at: float) -> None:
+        now = self._clock.monotonic()
+        left = written_at + self._dependencies.settings.secret_delay - self._dependencies.kubernetes.transport.time()
+        over = [version for version in self._versions if version.due_at <= now]
+        self._versions = [*over[-1:], *self._versions[len(over) :], Version(given, written_at, now + left)]
+
+    def _compare(self) -> None:
+        """Only the Secret itself shows that a write has worked, because the answer may be lost."""
+        if self.wanted is not None and not self._has(self.wanted):
+            self.differs_since = min(self.differs_since, self._clock.monotonic())
+            self._changed.set()
+        elif self.wanted is not None:
+            self.differs_since = inf
+            self.part.works()
+            if self.latest is None or self.latest.given != self.wanted:
+                self.former = self._former_beside(self.wanted)
+                self._add_version(self.wanted, self._dependencies.kubernetes.transport.time())
+        self._on_change()
+
+    def _has(self, given: Given) -> bool:
+        stored = self._stored
+        if stored is None or stored.metadata.labels.get(content.LABEL) != self._signer:
+            return False
+        is_own = content.mark_of(stored, self.block, self._signer) is not None
+        return is_own and content.files_of(given).items() <= stored.data.items()
+
+    def _former_beside(self, given: Given) -> list[Given]:
+        if not (self.block.checks and self.latest):
+            return []
+        return content.former_beside(given, [*self.former, self.latest.given], self._clock.now().timestamp())
+
+    async def _round(self) -> None:
+        while self.differs_since == inf:
+            self._changed.clear()
+            await self._changed.wait()
+        try:
+            if self._must_read:
+                async with self._writes:
+                    found = await self._dependencies.kubernetes.find(self._path, SecretObject)
+                self.see(found)
+            if self.wanted is not None and self.differs_since < inf:
+                await self._write(self._stored, self.wanted)
+        except KubernetesError as exc:
+            self._must_read = True
+            if exc.status != HTTPStatus.CONFLICT:
+                raise
+        await self._clock.sleep(_PAUSE)
+
+    @property
+    def _path(self) -> str:
+        return f"{self._list_path}/{self.block.name}"
+
+    async def _write(self, stored: SecretObject | None, given: Given) -> None:
+        if stored is not None and content.mark_of(stored, self.block, self._signer) is None:
+            remedy = "give the block another name, or delete that Secret if nothing needs it"
+            raise KubernetesError("a Secret with this name exists, and this signer has not created it", remedy=remedy)
+        await self._lease.confirm()
+        kubernetes = self._dependencies.kubernetes
+        async with self._writes:
+            if given is not self.wanted:
+                return
+            mark = content.Mark(self._signer, self.block.title, kubernetes.transport.time(), self.stamp)
+            document = content.document(self.block, stored, given, self._former_beside(given), mark)
+            answer = await kubernetes.write(*(("PATCH", self._path) if stored else ("POST", self._list_path)), document)
+        self._must_read = False
+        self.see(decoded(answer, SecretObject))
+        _log.info("Secret written", secret=self.block.title, valid_until=format_time(given.leaf.not_after))
