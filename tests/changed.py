@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 
 _CLUSTERS = "sim/*_test.py"
 _MESH = "sim/mesh/*_test.py"
-_PODS = "sim/mesh/pods features/pods cluster/signer*"
+_PODS = "sim/mesh/pods features/pods features/tls_secrets cluster/signer*"
 _PARTNERS = "sim/mesh/partners features/federation features/jwt e2e/federation* e2e/jwt* */partner_*"
 _REVOCATION = f"{_MESH} features/revocation features/holders cluster/holders* e2e/revocation* fault/drill*"
 _VAULT = "contract/server/providers */vault_*"
@@ -78,7 +78,7 @@ TESTS = {
     "caserver/*backup* caserver/*snapshot* caserver/*restor*": _BACKUPS,
     "caserver/*federation* caserver/*partner* caserver/*jwt* caserver/*bundle*": _PARTNERS,
     "caserver/*post?quantum* caserver/client/probe.py scripts/new-openssl": "features/post_quantum e2e/post_quantum* e2e/examples*",
-    "caserver/host/signer/* caserver/*pod*": _PODS,
+    "caserver/host/signer* caserver/*pod*": _PODS,
     "caserver/host/workload/*": f"{_MESH} features/holders cluster/workload* cluster/join* fault/mesh* e2e/check* e2e/examples*",
     "caserver/client/*": f"{_MESH} cluster/workload* e2e/examples* e2e/fortnight*",
     "caserver/*post_quantum* caserver/client/* caserver/host/workload/*": (
@@ -111,7 +111,7 @@ TESTS = {
 }
 # Changed files -> a trial that takes too long, or needs too much, for the tests.
 TRIALS = {
-    "deploy/Dockerfile deploy/compose* deploy/kubernetes/*": "scripts/kube",
+    "deploy/Dockerfile deploy/compose* deploy/helm/* deploy/kubernetes/*": "scripts/kube",
     "caserver/server/api/http/*": "scripts/fuzz http",
     "caserver/common/settings/document.py": "scripts/fuzz hcl",
     "caserver/server/acl/selector.py": "scripts/fuzz selector",

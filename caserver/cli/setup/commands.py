@@ -78,7 +78,7 @@ COMMANDS = (
                 *NEW_CA_FLAGS,
                 *CLUSTER_FLAGS,
                 *SEAL_FLAGS,
-                Flag("kubernetes", "Write only the secrets, for the files in deploy/kubernetes.", takes=Takes.NOTHING),
+                Flag("kubernetes", "Write only the secrets, for the Helm chart or Kustomize.", takes=Takes.NOTHING),
                 SETUP_FORMAT,
             ),
             (

@@ -331,7 +331,7 @@ def _for_kubernetes(parsed: Parsed) -> None:
     if others := [*flags, *parsed.arguments]:
         raise UsageError(
             f"-kubernetes writes only secrets; remove {printable(others[0])}. Servers and settings are in "
-            "deploy/kubernetes/servers.hcl"
+            "the values of the Helm chart, or in deploy/kubernetes/servers.hcl"
         )
     if not parsed.text("out"):
         raise UsageError("give -out=DIR")

@@ -27,7 +27,7 @@ data:
 
 
 def manifest(*, cluster_secret: str, token: str, https_ca: str) -> str:
-    """Return the Namespace and the Secrets that the files in ``deploy/kubernetes`` name."""
+    """Return the Namespace and the Secrets that the chart and the files in ``deploy/kubernetes`` name."""
     secrets = (
         ("caserver-cluster", "cluster_secret", cluster_secret),
         ("caserver-management", "management.token", token),

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
-from scripts.trials.kube import agents, compose, machine, pods
+from scripts.trials.kube import agents, chart, compose, machine, pods, secrets
 from scripts.trials.kube.node import INTERRUPTS, Failed, Node, running
 
 
@@ -24,13 +24,18 @@ class Part(NamedTuple):
 
 
 PARTS = {
+    "secrets": Part("the chart and Secrets, with nginx and Traefik, through a revocation", secrets.run, chart.end),
+    "chart": Part(
+        "the chart through a lost volume, more and fewer servers, and the signer alone", chart.run, chart.end
+    ),
     "pods": Part("pod certificates and a joined host, through all changes", pods.run, pods.end),
     "agents": Part("the agent on each node, and in the pod", agents.run, pods.end),
     "upgrade": Part("from the files of release 0.2.0", agents.upgrade, pods.end),
     "compose": Part("Docker Compose on Podman", compose.run, compose.end),
     "start": Part("only the beginning of `pods`, for use with --keep", pods.start, pods.end),
+    "helm": Part("only the beginning of `secrets`, for use with --keep", chart.start, chart.end),
 }
-_DEFAULT = [name for name in PARTS if name != "start"]
+_DEFAULT = [name for name in PARTS if name not in ("start", "helm")]
 
 
 def _arguments() -> argparse.Namespace:

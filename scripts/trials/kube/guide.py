@@ -10,7 +10,7 @@ import time
 from scripts.trials.kube.node import Node, require, wait
 from tests.testkit.manual import section
 
-GUIDE = "guides/kubernetes.md"
+GUIDE = "guides/kustomize.md"
 CHANGES = "reference/container-changes.md"
 TO_TWO_PODS = (f"{GUIDE}#start-the-servers", f"{GUIDE}#give-pods-certificates")
 COMMANDS_MAX = 8

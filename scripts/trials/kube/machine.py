@@ -19,6 +19,10 @@ HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[2]
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "caserver" / "kube"
 KUBERNETES = "1.34.3"
+_PROGRAMS = (
+    *("etcd", "coredns", "docker-compose", "kubernetes-helm=4.2.0", "traefik=3.7.1"),
+    *(f"kubernetes-{part}={KUBERNETES}" for part in ("server", "node", "client")),
+)
 NAMESPACES = ("--net", "--mount", "--cgroup", "--pid", "--uts", "--ipc")
 _TOOLS = ("apt-get", "debootstrap", "git", "micromamba", "nsenter", "pivot_root", "tar", "unshare")
 _CGROUPS = Path("/sys/fs/cgroup")
@@ -87,9 +91,7 @@ def _get_debian(path: Path) -> list[str]:
 
 
 def _get_programs(path: Path) -> list[str]:
-    kubernetes = [f"kubernetes-{part}={KUBERNETES}" for part in ("server", "node", "client")]
-    others = ["etcd", "coredns", "docker-compose"]
-    return ["micromamba", "create", "-q", "-y", "-p", str(path), "-c", "conda-forge", *others, *kubernetes]
+    return ["micromamba", "create", "-q", "-y", "-p", str(path), "-c", "conda-forge", *_PROGRAMS]
 
 
 def wheels(source: Path) -> Path:
@@ -104,7 +106,7 @@ def wheels(source: Path) -> Path:
 def download() -> Downloads:
     """Return what a node consists of. Only this and ``wheels`` use the network of the machine."""
     debian = _cached("debian", (HERE / "debian.sh").read_text(), _get_debian)
-    return Downloads(debian, _cached("programs", KUBERNETES, _get_programs))
+    return Downloads(debian, _cached("programs", " ".join(_PROGRAMS), _get_programs))
 
 
 def own_cgroups(listing: str, *, unified: bool) -> list[Path]:

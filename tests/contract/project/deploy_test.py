@@ -34,7 +34,7 @@ ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
 KUBERNETES = DEPLOY / "kubernetes"
 HADOLINT = Path(sys.executable).with_name("hadolint")
-MANUAL = page("guides/containers.md") + page("guides/kubernetes.md") + page("reference/container-changes.md")
+MANUAL = page("guides/containers.md") + page("guides/kustomize.md") + page("reference/container-changes.md")
 UPGRADE = section("../../deploy/older-releases.md#containers-of-late-010")
 MOVE = section("../../deploy/older-releases.md#kubernetes-files-of-020")
 OLDEST = re.findall(r"Kubernetes (1\.\d+) or later", MANUAL)[0]
@@ -84,11 +84,11 @@ def create_secrets_of_compose(directory):
 def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Create the secrets for Kubernetes with the command of the manual, and those of Compose beside them."""
     directory = tmp_path_factory.mktemp("deploy")
-    (step,) = (each for each in steps("guides/kubernetes.md") if each.startswith("docker run "))
+    (step,) = (each for each in steps("guides/kustomize.md") if each.startswith("docker run "))
     with redirect_stdout(io.StringIO()) as printed:
         assert main(step[step.index(" init ") :].replace("/here", str(directory)).split(), {}) == 0
     compare(step, printed.getvalue().replace(str(directory), "/here"))
-    all_compared("guides/kubernetes.md")
+    all_compared("guides/kustomize.md")
     (directory / "compose").mkdir()
     create_secrets_of_compose(directory / "compose" / "secrets")
     return directory / "secrets"

@@ -61,7 +61,8 @@ def test_every_manifest_belongs_to_the_kustomization_beside_it():
 def test_the_manual_applies_every_directory_and_no_pod_without_its_kustomization():
     text = "".join(each.read_text() for each in DOCS.rglob("*.md"))
     directories, files = (
-        {ROOT / each for each in re.findall(rf"apply -{flag} (deploy[\w/.-]+\w)", text)} for flag in "kf"
+        {ROOT / each for each in re.findall(rf"apply -{flag} (deploy/kubernetes[\w/.-]*(?<!\.))", text)}
+        for flag in "kf"
     )
 
     assert directories == KUSTOMIZATIONS.keys() - {KUBERNETES / "image"}

@@ -8,9 +8,8 @@ from tests.testkit.manual import DOCS, is_shown, steps
 from tests.testkit.processes.cluster import ROOT
 
 LINKS = ["../../README.md", *(str(file.relative_to(DOCS)) for file in sorted(DOCS.rglob("*.md")))]
-COMPARED = {
-    link for file in ROOT.glob("tests/**/*.py") for link in re.findall(r'all_compared\("(.+?)"\)', file.read_text())
-}
+COMPARING = [*ROOT.glob("tests/**/*.py"), *ROOT.glob("scripts/trials/kube/*.py")]  # only that trial has a kubelet
+COMPARED = {link for file in COMPARING for link in re.findall(r'all_compared\("(.+?)"\)', file.read_text())}
 
 
 @pytest.mark.parametrize("link", LINKS)

@@ -1,0 +1,52 @@
+{{- if .Values.servers.enabled }}
+{{- if dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace "caserver") }}
+# The CA exists, so a server with an empty volume must join the others, and never begin a new CA.
+# A hook belongs to no revision: neither a rollback nor an uninstall removes this ConfigMap.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: caserver-initialized
+  namespace: {{ .Release.Namespace | toJson }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+data:
+  join_existing: "true"
+{{- end }}
+---
+# A rollback renders no template. This Job stops a rollback to fewer servers, which could cost the cluster its majority.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: caserver-refuse-fewer-servers
+  namespace: {{ .Release.Namespace | toJson }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 3600
+  template:
+    spec:
+      {{- include "caserver.placement" (list . .Values.servers) | indent 6 }}
+      restartPolicy: Never
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: check
+          {{- include "caserver.image" . | nindent 10 }}
+          command: [sh, -c]
+          args:
+            - |
+              getent hosts caserver-{{ .Values.servers.replicas }}.caserver-peers >/dev/null || exit 0
+              echo 'This revision lacks the server caserver-{{ .Values.servers.replicas }}, which runs now.' \
+                'Use `helm upgrade` with the former values and the present servers.replicas; see `caserver help chart`.'
+              exit 1
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+            limits: {memory: 32Mi}
+{{- end }}

@@ -1,0 +1,31 @@
+{{- /* Values that would do harm. `lookup` finds nothing without a cluster, as in `helm template`. */}}
+{{- $namespace := .Release.Namespace }}
+
+{{- if .Values.servers.enabled }}
+{{- if .Values.signer.servers }}
+{{- fail "signer.servers names other servers, but the chart would start its own; set servers.enabled=false, or remove signer.servers" }}
+{{- end }}
+{{- if and (lookup "v1" "ServiceAccount" $namespace "default") (not (lookup "v1" "Secret" $namespace "caserver-cluster")) }}
+{{- fail (printf "the namespace %s has no Secret caserver-cluster; run `kubectl create -f` with the file kubernetes.yaml of `caserver init -kubernetes`. Servers that have data need their original file" $namespace) }}
+{{- end }}
+{{- $replicas := int .Values.servers.replicas }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" $namespace (printf "data-caserver-%d" $replicas) }}
+{{- if and $claim (not $claim.metadata.deletionTimestamp) }}
+{{- fail (printf "servers.replicas is %d, but the server caserver-%d has a volume, and the cluster could lose its majority; first remove the further servers and their volumes, as `caserver help chart` shows" $replicas $replicas) }}
+{{- end }}
+{{- else if not .Values.signer.servers }}
+{{- fail "servers.enabled is false, so the signer needs the addresses of your servers; set signer.servers" }}
+{{- else if not (include "caserver.hasSigner" .) }}
+{{- fail "there is nothing to install; set signer.secrets or signer.podCertificates" }}
+{{- end }}
+
+{{- $seen := dict }}
+{{- range $secret, $_ := .Values.signer.secrets }}
+{{- $served := dir $secret }}
+{{- if not (hasKey $seen $served) }}
+{{- $_ := set $seen $served true }}
+{{- if or (and $.Values.servers.enabled (eq $served $namespace)) (lookup "v1" "Secret" $served "caserver-cluster") }}
+{{- fail (printf "signer.secrets: %s is in the namespace of the cluster secret, which the signer could then read; use another namespace" $secret) }}
+{{- end }}
+{{- end }}
+{{- end }}

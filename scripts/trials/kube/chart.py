@@ -1,0 +1,165 @@
+"""The Helm chart: the beginning of its guide, and the changes of the servers that its reference shows."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+
+from scripts.trials.kube import servers
+from scripts.trials.kube.guide import CHANGES, await_answer, await_tunnel, blocks, commands, type_all
+from scripts.trials.kube.node import Failed, Node, require, wait
+from tests.testkit.manual import Typed, compare, section, steps
+
+HELM_GUIDE = "guides/kubernetes.md"
+CHART = "reference/chart.md"
+_LOGS = "kubectl -n shop logs deployment/shop"
+
+
+def require_shown(step: Typed, printed: str) -> None:
+    """Require that the manual shows the real output of a command."""
+    try:
+        compare(step, printed, varying=r"\b(?:web|stale)-[a-z0-9]+-[a-z0-9]{5}\b")
+    except AssertionError as exc:
+        raise Failed(str(exc)) from exc
+
+
+def type_steps(node: Node, typed: Sequence[Typed]) -> None:
+    """Type commands, and compare each output that the manual shows."""
+    for step in typed:
+        require_shown(step, type_all(node, [f"{step} 2>&1" if step.shown else step]))
+
+
+def start(node: Node) -> None:
+    """Go from the image to pods with Secrets, in a Kubernetes without feature gates."""
+    node.start_podman()
+    node.run("bash /opt/scripts/images.sh")
+    servers.build_image(node)
+    servers.start_kubernetes(node, pod_certificates=False)
+    began = time.monotonic()
+    type_steps(node, steps(f"{HELM_GUIDE}#start-the-servers"))
+    type_steps(node, steps(f"{HELM_GUIDE}#open-a-tunnel"))
+    type_steps(node, steps(f"{HELM_GUIDE}#give-pods-certificates"))
+    await_answer(node, _LOGS)
+    for namespace in ("caserver", "shop"):
+        servers.require_restricted(node, namespace)
+    require("caserver" not in node.run("kubectl get clusterrolebindings"), "the signer has rights in the whole cluster")
+    node.say(f"{time.monotonic() - began:.0f} s from the image to restricted pods with mTLS")
+
+
+def pod_ids(node: Node, app: str) -> set[str]:
+    """Return the UIDs of the pods of the servers or the signers."""
+    return set(node.run(f"kubectl -n caserver get pods -l app={app} -o jsonpath='{{.items[*].metadata.uid}}'").split())
+
+
+def keys(node: Node) -> dict[str, str]:
+    """Return the active root, and a hash of the cluster secret and of each key in a Secret."""
+    await_tunnel(node)
+    listing = (
+        'kubectl get secrets -A -o json | jq -r \'.items[] | (.data["tls.key"] // .data.cluster_secret // empty) as $key'
+        ' | .metadata.name + " " + $key\' | while read -r name key; do echo $name $(sha256sum <<<$key); done'
+    )
+    found = {line.split()[0]: line.split()[1] for line in node.run(listing).splitlines()}
+    require({"caserver-cluster", "web-tls", "shop-tls"} <= found.keys(), f"a Secret is gone; there are {list(found)}")
+    return found | {"root": json.loads(node.run("curl -fsS 127.0.0.1:8500/v1/connect/ca/roots"))["ActiveRootID"]}
+
+
+def require_same_keys(node: Node, before: dict[str, str], change: str) -> None:
+    """Require that a change has replaced neither the root nor a key."""
+    changed = [name for name, value in keys(node).items() if before.get(name) != value]
+    require(not changed, f"{change} has replaced {changed}")
+    node.say(f"{change} has kept the root and {len(before) - 1} keys")
+
+
+def _require_voters(node: Node, number: int) -> None:
+    peers = (
+        'curl -fsS -H "X-Consul-Token: $(cat secrets/management.token)" 127.0.0.1:8500/v1/operator/raft/configuration'
+    )
+    wait(
+        f"{number} servers vote",
+        lambda: node.run(f"{peers} | jq '[.Servers[] | select(.Voter)] | length'") == f"{number}\n",
+    )
+
+
+def _require_refused(node: Node, command: str, reason: str) -> None:
+    before = pod_ids(node, "caserver")
+    done = node.attempt(command)
+    said = done.stdout + done.stderr
+    require(done.returncode != 0 and reason in said, f"`{command}` was not refused with `{reason}`: {said}")
+    replicas = node.run("kubectl -n caserver get statefulset caserver -o jsonpath='{.spec.replicas}'")
+    require(
+        pod_ids(node, "caserver") == before and int(replicas) == len(before), f"`{command}` has changed the servers"
+    )
+    node.say(f"`{command}` is refused: {said.strip()}")
+
+
+def _lose_volume_after_rollback(node: Node) -> None:
+    """Return to the first revision, which is older than the CA. A server with an empty volume must still join."""
+    type_all(node, ["helm rollback caserver 1 -n caserver --wait"])
+    (lost,) = (block for block in _blocks_of_servers() if "data-caserver-1" in block[0])
+    type_all(node, lost)
+    _require_voters(node, 3)
+    type_steps(node, steps(f"{CHART}#upgrade-and-roll-back")[:1])
+
+
+def _blocks_of_servers() -> list[list[str]]:
+    return blocks(section(f"{CHANGES}#add-remove-and-replace-servers"))
+
+
+def _grow_and_shrink(node: Node) -> None:
+    upgrade = steps(f"{CHART}#upgrade-and-roll-back")[0]
+    node.edit("values.yaml", "signer:", "servers: {replicas: 5}\nsigner:")
+    type_steps(node, steps(f"{CHART}#the-number-of-servers"))
+    _require_voters(node, 5)
+    _require_refused(node, "helm rollback caserver -n caserver", "lacks the server caserver-3")
+    node.edit("values.yaml", "servers: {replicas: 5}", "servers: {replicas: 3}")
+    _require_refused(node, upgrade, "caserver-3 has a volume")
+    await_tunnel(node)
+    (shrink,) = (block for block in _blocks_of_servers() if "cluster remove" in block[0])
+    type_all(node, [*shrink, upgrade])
+    _require_voters(node, 3)
+
+
+def _move_signer_out(node: Node) -> None:
+    """Install the signer alone in another namespace, first with a token and then with a login."""
+    (values,) = re.findall(r"```yaml\n(.+?)```", section(f"{CHART}#the-signer-alone"), re.DOTALL)
+    values = re.sub(r"servers: \[.*", 'servers: ["https://caserver.caserver.svc:8501"]', values)
+    node.run("kubectl create namespace alone; kubectl -n alone create service clusterip web --tcp=8443")
+    node.run("mkdir ../alone; cp secrets/{https-ca.pem,signer.token} ../alone; ln -s ../clone/deploy ../alone")
+    (node.files / "alone" / "values.yaml").write_text(values.replace("shop/", "alone/").replace("web-tls", "alone-tls"))
+    type_all(node, commands(f"{CHART}#the-signer-alone"), "../alone")
+    wait("the signer alone writes its Secret", lambda: node.run("kubectl -n alone get secret alone-tls"))
+
+    type_all(node, commands("guides/logins.md#create-the-auth-method"))
+    selector = 'value.namespace == "caserver-signer" and value.account == "caserver-signer"'
+    upgrade = "helm upgrade caserver deploy/helm/caserver -n caserver-signer -f ../alone/values.yaml --wait"
+    type_all(
+        node,
+        [
+            f"caserver binding-rules create -method=kubernetes -bind-name=web -selector='{selector}'",
+            f"{upgrade} --set signer.login.authMethod=kubernetes",
+        ],
+    )
+    servers.await_rollouts(node, "caserver-signer")
+    node.run("kubectl -n caserver-signer delete secret caserver-signer; kubectl -n alone delete secret alone-tls")
+    wait("the deleted Secret returns", lambda: node.run("kubectl -n alone get secret alone-tls"))
+    node.say("the signer alone keeps its Secret, with a token and with a login")
+
+
+def run(node: Node) -> None:
+    """Type the reference of the chart. The CA and the keys must stay through all its changes."""
+    start(node)
+    before = keys(node)
+    _lose_volume_after_rollback(node)
+    require_same_keys(node, before, "a rollback to the first revision with a lost volume")
+    _grow_and_shrink(node)
+    require_same_keys(node, before, "the way to five servers and back")
+    await_tunnel(node)
+    _move_signer_out(node)
+    await_answer(node, _LOGS)
+
+
+def end(node: Node) -> None:
+    """Type the way back."""
+    type_steps(node, steps(f"{HELM_GUIDE}#the-way-back"))
