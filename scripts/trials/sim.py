@@ -11,6 +11,7 @@
     scripts/sim --seeds 1-9 --years 50         rotate the root of one CA automatically for years, and check every day
     scripts/sim --seeds 1-500 --mesh           run servers and workload agents through months; lists all failing seeds
     scripts/sim --seeds 1-500 --mesh --pods    add a Kubernetes with two signers and pods
+    scripts/sim --seeds 1-500 --mesh --tls-secrets    let two signers keep Secrets for pods that load them late
     scripts/sim --seeds 1-500 --mesh --partners    run two meshes that federate, with JWT-SVIDs
     scripts/sim --seeds 1-500 --mesh --post-quantum    go to ML-DSA and back, with some programs that lack it
 
@@ -32,6 +33,7 @@ from pathlib import Path
 import structlog
 
 HASH_SEED = "0"
+_VARIANTS = ("pods", "tls_secrets", "partners", "post_quantum")  # folders in tests/sim/mesh
 
 
 def fix_hashes() -> None:
@@ -57,6 +59,7 @@ def parse(bugs: list[str]) -> argparse.Namespace:
     )
     parser.add_argument("--mesh", action="store_true", help="simulate a mesh with workload agents instead of Raft")
     parser.add_argument("--pods", action="store_true", help="with --mesh, simulate pods and their signers, too")
+    parser.add_argument("--tls-secrets", action="store_true", help="with --mesh, simulate Secrets instead of hosts")
     parser.add_argument("--partners", action="store_true", help="with --mesh, simulate two clusters that federate")
     parser.add_argument("--post-quantum", action="store_true", help="with --mesh, go to ML-DSA and back")
     parser.add_argument(
@@ -89,11 +92,11 @@ def rotate_for_years(seeds: range, years: int) -> int:
 
 def run_meshes(options: argparse.Namespace) -> int:
     """Run ``tests/sim/mesh`` with all seeds."""
-    if options.pods and options.partners:
-        sys.exit("--pods cannot be used with --partners")
-    if options.post_quantum and (options.pods or options.partners or options.hsm):
-        sys.exit("--post-quantum cannot be used with --pods, --partners or --hsm")
-    variant = "pods" * options.pods + "partners" * options.partners + "post_quantum" * options.post_quantum
+    variant, *others = [name for name in _VARIANTS if getattr(options, name)] or [""]
+    if others:
+        sys.exit("give only one of --pods, --tls-secrets, --partners and --post-quantum")
+    if options.hsm and (options.post_quantum or options.tls_secrets):
+        sys.exit("--hsm cannot be used with --post-quantum or --tls-secrets")
     package = f"tests.sim.mesh.{variant}".removesuffix(".")
     plan, world = import_module(f"{package}.plan"), import_module(f"{package}.world")
     bugs = import_module("tests.sim.mesh.planted").PLANTED | import_module(f"{package}.planted").PLANTED
@@ -125,19 +128,16 @@ def run_meshes(options: argparse.Namespace) -> int:
 
 def main() -> int:
     """Run all seeds."""
-    from tests.sim.mesh.partners.planted import PLANTED as IN_PARTNERS  # noqa: PLC0415 - after fix_hashes
-    from tests.sim.mesh.planted import PLANTED as IN_MESH  # noqa: PLC0415 - after fix_hashes
-    from tests.sim.mesh.pods.planted import PLANTED as IN_PODS  # noqa: PLC0415 - after fix_hashes
-    from tests.sim.mesh.post_quantum.planted import PLANTED as IN_MLDSA  # noqa: PLC0415 - after fix_hashes
     from tests.sim.planted import PLANTED, PLANTED_IN_CHANGES, PLANTED_IN_HSM, PLANTED_IN_MACHINES  # noqa: PLC0415 - after fix_hashes
     from tests.sim.world import simulate  # noqa: PLC0415 - after fix_hashes
 
     bugs = PLANTED | PLANTED_IN_CHANGES | PLANTED_IN_HSM | PLANTED_IN_MACHINES
-    options = parse([*bugs, *IN_MESH, *IN_PODS, *IN_PARTNERS, *IN_MLDSA])
-    options.pods |= options.plant in IN_PODS
-    options.partners |= options.plant in IN_PARTNERS
-    options.post_quantum |= options.plant in IN_MLDSA
-    if options.mesh or options.pods or options.partners or options.post_quantum or options.plant in IN_MESH:
+    in_mesh = import_module("tests.sim.mesh.planted").PLANTED
+    in_variants = {bug: name for name in _VARIANTS for bug in import_module(f"tests.sim.mesh.{name}.planted").PLANTED}
+    options = parse([*bugs, *in_mesh, *in_variants])
+    if options.plant in in_variants:
+        setattr(options, in_variants[options.plant], True)
+    if options.mesh or options.plant in in_mesh or any(getattr(options, name) for name in _VARIANTS):
         return run_meshes(options)
     members = options.members or options.plant in PLANTED_IN_CHANGES
     if options.years:

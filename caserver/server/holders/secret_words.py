@@ -17,7 +17,7 @@ _START = (
 _CORRECT_PORT = "correct the port in check, or the program; {restart}"
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
-    "give the Secret a check at a port that asks for client certificates; unless the program reloads it, {restart}",
+    "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
 )
 _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Obstacle.WRITE_FAILED: (

@@ -343,7 +343,7 @@ class Link:
     async def stream(self, path: str, query: Mapping[str, str], seconds: float) -> AsyncIterator[AsyncIterator[bytes]]:
         await self._reach("WATCH", path)
         server, loop, lasts = self._server, asyncio.get_running_loop(), int(query["timeoutSeconds"])
-        queue, signer = server.watch(path, query), query["fieldSelector"].removeprefix("spec.signerName=")
+        queue, signer = server.watch(path, query), query.get("fieldSelector", "").removeprefix("spec.signerName=")
         late = KubernetesError("cannot use Kubernetes: no answer in time")
 
         def end() -> None:
@@ -373,7 +373,7 @@ class Link:
                 continue
             if event is None:
                 return
-            if "spec" not in event["object"]:
+            if "signerName" not in event["object"].get("spec", {}):
                 yield json.dumps(event).encode()
             elif self._server.sample(event["object"])["spec"]["signerName"] == signer:
                 self._on_message()

@@ -1,0 +1,1 @@
+"""The signer keeps Secrets, and checks their pods."""
