@@ -18,6 +18,7 @@ Roots = frozenset[bytes]  # DER
 Tags = tuple[str, ...]
 
 _KEPT = 4  # chains and trust bundles that may still be on their way to a program
+_OBSTACLES = tuple(Obstacle)  # the most urgent first
 _Key = TypeVar("_Key")
 
 
@@ -40,7 +41,7 @@ class Effect(Struct, frozen=True):
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:
     """Return the obstacle that a report names."""
-    return min(filter(None, obstacles), key=[*Obstacle].index, default=None)
+    return min(filter(None, obstacles), key=_OBSTACLES.index, default=None)
 
 
 def is_failure(obstacle: Obstacle | None) -> bool:

@@ -64,6 +64,7 @@ _JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspensio
 # Subjects of problems that concern all services; no service has a slash.
 _BUNDLE, _TOKEN, _GRANTS = "/the trust bundle", "/a token", "/the grants"
 _PARTNERS = "/the bundles of partners and JWT-SVIDs"
+_PACE = 0.5  # seconds between two orders at the signing limit, which saves up unused leaves for one second
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
@@ -100,6 +101,7 @@ class Feed:
         holder: str = "",
         reporter: Reporter | None = None,
         classical: Collection[str] = (),
+        spreads: bool = True,
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
@@ -107,7 +109,8 @@ class Feed:
         if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
         ``reporter`` learns each change, and ends with the feed. A service that is given by its SPIFFE ID goes by its name,
         and gets no leaf from servers of another trust domain or datacenter. ``classical`` names services whose keystore
-        cannot hold an ML-DSA key; they get P-256 keys, whatever their grant says.
+        cannot hold an ML-DSA key; they get P-256 keys, whatever their grant says. Without ``spreads``, it ignores the
+        reissue window, and orders as fast as its share of the signing limit allows.
         """
         self._given = {service_name(each): each for each in services}
         self._servers, self._step = servers, step
@@ -115,7 +118,7 @@ class Feed:
         self._holder, self._reporter = {"holder": holder} if holder else {}, reporter
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
-        self._memory = begin(self._given, start_with, now, wanted=trust_domain, renew=renew)
+        self._memory = begin(self._given, start_with, now, wanted=trust_domain, renew=renew, spreads=spreads)
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._asked_grants: RootsAnswer | None = None  # the last answer after which they were asked for
@@ -443,7 +446,17 @@ class Feed:
             )
             return False
         self._note({_TOKEN: ""})
-        return self._receive(roots, private_keys, results)
+        # While leaves arrive, the others only wait for their turn. A backoff for each would leave the limit unused.
+        is_paced = {HTTPStatus.TOO_MANY_REQUESTS, 0} <= {result.status for result in results}
+        answered = {
+            service: result
+            for service, result in zip(services, results, strict=True)
+            if not (is_paced and result.status == HTTPStatus.TOO_MANY_REQUESTS)
+        }
+        is_signed = self._receive(roots, {service: private_keys[service] for service in answered}, [*answered.values()])
+        if is_paced:
+            self._pause(_PACE)
+        return is_signed
 
     def _foreign(self, roots: RootsAnswer, services: Iterable[str]) -> dict[str, str]:
         """Return the problem of each service whose given SPIFFE ID these servers do not issue."""

@@ -39,6 +39,7 @@ class Held(Struct, frozen=True):
     share: float  # 0 to 1, from its hash: its point in every window
     presented: Leaf  # with the chain for the service
     stamp: Stamp
+    issuer: str  # the ID of its key
     is_unwanted: bool = False  # the user has asked for a new leaf, and may not wait until the host's clock accepts it
     is_trusted: bool = False  # it leads to a root of the trust bundle
     is_listed: bool = False  # and to one that the servers list
@@ -48,7 +49,7 @@ class Held(Struct, frozen=True):
     def of(cls, leaf: Leaf, stamp: Stamp, *, is_unwanted: bool = False) -> Held:
         """Return a leaf that is not judged yet."""
         digest = hashlib.sha256(x509.load_der_x509_certificate(leaf.chain[0]).tbs_certificate_bytes).digest()
-        return cls(leaf, int.from_bytes(digest[:4]) / (1 << 32), leaf, stamp, is_unwanted)
+        return cls(leaf, int.from_bytes(digest[:4]) / (1 << 32), leaf, stamp, _issuer(leaf), is_unwanted)
 
     @property
     def half_life(self) -> float:
@@ -127,7 +128,7 @@ def following(service: Service, signing: Signing, window: float, now: Now) -> Se
 
 def is_outdated(held: Held, signing: Signing) -> bool:
     """Return whether new leaves have another issuer or other names."""
-    return Signing(_issuer(held.issued), held.stamp.naming) != signing
+    return Signing(held.issuer, held.stamp.naming) != signing
 
 
 def granted(service: Service, revision: str | None, key_type: str, window: float, now: Now) -> Service:

@@ -77,6 +77,11 @@ class Memory(Struct, frozen=True):
     due: Mapping[str, float] = {}  # monotonic time of the next order for each service
     identities: Identities = Identities()  # for the services; the version rises with each change
     grants: str | None = None  # the last ``RootsAnswer.grants`` with which the leaves were compared
+    spreads: bool = True  # its orders over the reissue window
+
+    def window_of(self, answer: RootsAnswer) -> float:
+        """Return the seconds over which this client spreads its orders after a change."""
+        return answer.window if self.spreads else 0.0
 
     @property
     def lacks_grants(self) -> bool:
@@ -108,7 +113,13 @@ Step = Callable[[Memory, Event, Now], Memory]
 
 
 def begin(
-    services: Iterable[str], before: Identities | None, now: Now, *, wanted: str = "", renew: bool = False
+    services: Iterable[str],
+    before: Identities | None,
+    now: Now,
+    *,
+    wanted: str = "",
+    renew: bool = False,
+    spreads: bool = True,
 ) -> Memory:
     """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
     found = before or Identities()
@@ -123,6 +134,7 @@ def begin(
         ca=_stored_ca(found, now),
         started_at=None if found.version else now.monotonic,
         identities=found,
+        spreads=spreads,
     )
     memory = _decided(memory, now)
     return replace(memory, identities=replace(memory.identities, version=found.version + (before is not None)))
@@ -230,7 +242,7 @@ def _rescheduled(
         services = {name: replace(each, order_from=-inf) for name, each in services.items()}
     if last is not None and last.signing == answer.signing and memory.listed == ca.listed:
         return services
-    window = answer.window if memory.started_at is None else 0.0  # a new process may end soon
+    window = memory.window_of(answer) if memory.started_at is None else 0.0  # a new process may end soon
     return {name: leaves.following(each, answer.signing, window, now) for name, each in services.items()}
 
 
@@ -244,7 +256,7 @@ def _with_evident_grants(memory: Memory, answer: RootsAnswer, now: Now) -> Memor
 
 def _granted(memory: Memory, event: Granted, now: Now) -> Memory:
     # After a start, no wait is needed.
-    window = memory.last_answer.window if memory.last_answer and memory.grants is not None else 0.0
+    window = memory.window_of(memory.last_answer) if memory.last_answer and memory.grants is not None else 0.0
     services = {
         name: leaves.granted(each, event.revisions.get(name), event.key_types.get(name, ""), window, now)
         for name, each in memory.services.items()
@@ -292,7 +304,7 @@ def _signed(memory: Memory, event: Signed, now: Now) -> Memory:
         stamp = Stamp(event.asked.naming, event.revisions.get(leaf.service, ""))
         service = leaves.received(services[leaf.service], leaf, stamp, now)
         if answer is not None and answer.signing != event.asked:  # perhaps the former root has signed it
-            service = leaves.following(service, answer.signing, answer.window, now)
+            service = leaves.following(service, answer.signing, memory.window_of(answer), now)
         services[leaf.service] = service
     clock = memory.clock.signed(event.leaves[0].not_before, now)
     return replace(memory, services=services, ca=memory.next_ca or memory.ca, next_ca=None, clock=clock)

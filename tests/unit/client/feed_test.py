@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import threading
 from contextlib import ExitStack, closing
@@ -169,6 +170,26 @@ def test_an_overloaded_server_is_asked_again_when_it_says(ca: FakeCA) -> None:
         assert not ca.orders
         advance(ca, 600)
         leaves(feed, "web")
+
+
+def test_leaves_beyond_the_signing_limit_follow_without_a_backoff(ca: FakeCA, caplog: pytest.LogCaptureFixture) -> None:
+    def sign_only_one(body: bytes, _token: str) -> bytes:
+        first, *others = json.loads(body)["CSRs"]
+        return json.dumps(ca.sign([first]) + [{"Error": "Rate limit reached", "Status": 429}] * len(others)).encode()
+
+    ca.routes[SIGN] = sign_only_one
+    with feeding(ca, "db", "web") as feed:
+        leaves(feed, "db", "web")  # the clock stands still, so a backoff would never end
+
+    assert (ca.orders, caplog.messages) == ([["db"], ["web"]], [])
+
+
+def test_a_feed_that_does_not_spread_its_orders_follows_a_rotation_at_once(ca: FakeCA) -> None:
+    with serving(ca) as address, closing(Feed(Servers([address]), ["web"], clock=ca.clock, spreads=False)) as feed:
+        before = leaves(feed, "web")
+        ca.rotate()
+
+        assert len(replaced(feed, before).leaves["web"].chain) == 2
 
 
 def test_a_leaf_for_another_service_is_refused(ca: FakeCA) -> None:

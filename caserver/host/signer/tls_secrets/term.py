@@ -91,7 +91,7 @@ class Term:
         self.has_answer = False  # of the servers; until then, the roots may be outdated
         writes = asyncio.Semaphore(_WRITES_MAX)
         workers = _FewWorkers(dependencies.workers, _LOOKS_MAX)
-        blocks = dependencies.settings.secrets
+        blocks = sorted(dependencies.settings.secrets, key=lambda block: block.service)  # as the feed orders leaves
         for block in blocks:
             on_change = partial(self._note, block.service)
             self.writers[block.title] = writer = Writer(dependencies, block, lease, writes, on_change)
@@ -182,6 +182,7 @@ class Term:
             trust_domain=settings.trust_domain,
             holder=holder,
             reporter=reporter,
+            spreads=False,  # kubelets spread the reloads, and a leaf that comes with its root saves one
         )
         loop = asyncio.get_running_loop()
         self._feed.subscribe(lambda _: loop.call_soon_threadsafe(self._changed.set))

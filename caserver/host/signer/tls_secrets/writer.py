@@ -143,8 +143,8 @@ class Writer:
                 async with self._writes:
                     found = await self._dependencies.kubernetes.find(self._path, SecretObject)
                 self.see(found)
-            if self.wanted is not None and self.differs_since < inf:
-                await self._write(self._stored, self.wanted)
+            if self.differs_since < inf:
+                await self._write(self._stored)
         except KubernetesError as exc:
             self._must_read = True
             if exc.status != HTTPStatus.CONFLICT:
@@ -155,14 +155,15 @@ class Writer:
     def _path(self) -> str:
         return f"{self._list_path}/{self.block.name}"
 
-    async def _write(self, stored: SecretObject | None, given: Given) -> None:
+    async def _write(self, stored: SecretObject | None) -> None:
         if stored is not None and content.mark_of(stored, self.block, self._signer) is None:
             remedy = "give the block another name, or delete that Secret if nothing needs it"
             raise KubernetesError("a Secret with this name exists, and this signer has not created it", remedy=remedy)
         await self._lease.confirm()
         kubernetes = self._dependencies.kubernetes
         async with self._writes:
-            if given is not self.wanted:
+            given = self.wanted  # only now: a leaf may have come during the wait, which saves a second write
+            if given is None or self.differs_since == inf:
                 return
             mark = content.Mark(self._signer, self.block.title, kubernetes.transport.time(), self.stamp)
             document = content.document(self.block, stored, given, self._former_beside(given), mark)
