@@ -33,6 +33,7 @@ CERTIFICATES = "/apis/certificates.k8s.io"
 BUNDLE = f"{CERTIFICATES}/v1beta1/clustertrustbundles/{SIGNER_NAME.replace('/', ':')}:roots"
 _USERS = 'admin,admin,1,"system:masters"\nkubelet,system:node:node,2,"system:nodes"\n'
 _GATES = "PodCertificateRequest=true,ClusterTrustBundle=true,ClusterTrustBundleProjection=true"
+_VERSIONS = "certificates.k8s.io/v1alpha1=true,certificates.k8s.io/v1beta1=true"
 _STARTS_WITHIN = 180  # seconds, on a busy machine
 _RBAC = "/apis/rbac.authorization.k8s.io/v1"
 _PLACES = {
@@ -56,7 +57,7 @@ class Asked:
 
 
 class APIServer:
-    def __init__(self, directory: Path, port: int, etcd_port: int) -> None:
+    def __init__(self, directory: Path, port: int, etcd_port: int, *, has_gates: bool) -> None:
         self.directory, self.port, self.url = directory, port, f"https://127.0.0.1:{port}"
         self.ca_file, self.token_file = directory / "apiserver.crt", directory / "signer.token"
         self._http = requests.Session()
@@ -68,10 +69,10 @@ class APIServer:
         self._command = [
             *("kube-apiserver", f"--etcd-servers=http://127.0.0.1:{etcd_port}", f"--cert-dir={directory}"),
             *("--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", f"--secure-port={port}"),
-            *("--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/24"),
+            *("--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.96.0.0/16"),
             *(f"--token-auth-file={directory}/users", "--authorization-mode=Node,RBAC"),
-            *("--enable-admission-plugins=NodeRestriction", f"--feature-gates={_GATES}"),
-            "--runtime-config=certificates.k8s.io/v1alpha1=true,certificates.k8s.io/v1beta1=true",
+            "--enable-admission-plugins=NodeRestriction",
+            *((f"--feature-gates={_GATES}", f"--runtime-config={_VERSIONS}") if has_gates else ()),
             "--service-account-issuer=https://kubernetes.default.svc",
             *(f"--service-account-key-file={accounts_key}", f"--service-account-signing-key-file={accounts_key}"),
         ]
@@ -183,7 +184,8 @@ def pod_path(pod: dict[str, Any]) -> str:
 
 
 @contextmanager
-def api_server(directory: Path) -> Iterator[APIServer]:
+def api_server(directory: Path, *, pod_certificates: bool = True) -> Iterator[APIServer]:
+    """Without ``pod_certificates``, it has no feature gate, no node, and no account for the signer."""
     directory.mkdir(parents=True, exist_ok=True)
     port, clients, peers = ports = free_ports(3)
     etcd = ["etcd", f"--data-dir={directory}/etcd", "--unsafe-no-fsync", f"--listen-peer-urls=http://127.0.0.1:{peers}"]
@@ -191,10 +193,11 @@ def api_server(directory: Path) -> Iterator[APIServer]:
     with ExitStack() as stack:
         stack.callback(give_back, ports)
         stack.callback(_end, _started(etcd, directory / "etcd.log"))
-        server = APIServer(directory, port, clients)
+        server = APIServer(directory, port, clients, has_gates=pod_certificates)
         stack.callback(server.kill)
         server.start()
-        server.install()
+        if pod_certificates:
+            server.install()
         yield server
 
 
