@@ -34,6 +34,8 @@ spec:
                   curl -sS -m 5 -o /dev/null -w 'web answers %{http_code}\n' \
                       --cacert ca.crt --cert tls.crt --key tls.key https://web.shop.svc:8443
               done
+          resources:
+            requests: {cpu: 50m, memory: 16Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -83,6 +83,8 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "3"]}
+          resources:
+            requests: {cpu: 50m, memory: 16Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

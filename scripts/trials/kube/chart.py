@@ -97,27 +97,26 @@ def _require_refused(node: Node, command: str, reason: str) -> None:
 def _lose_volume_after_rollback(node: Node) -> None:
     """Return to the first revision, which is older than the CA. A server with an empty volume must still join."""
     type_all(node, ["helm rollback caserver 1 -n caserver --wait"])
-    (lost,) = (block for block in _blocks_of_servers() if "data-caserver-1" in block[0])
+    changes = blocks(section(f"{CHANGES}#add-remove-and-replace-servers"))
+    (lost,) = (block for block in changes if "data-caserver-1" in block[0])
     type_all(node, lost)
     _require_voters(node, 3)
     type_steps(node, steps(f"{CHART}#upgrade-and-roll-back")[:1])
 
 
-def _blocks_of_servers() -> list[list[str]]:
-    return blocks(section(f"{CHANGES}#add-remove-and-replace-servers"))
-
-
 def _grow_and_shrink(node: Node) -> None:
-    upgrade = steps(f"{CHART}#upgrade-and-roll-back")[0]
-    node.edit("values.yaml", "signer:", "servers: {replicas: 5}\nsigner:")
-    type_steps(node, steps(f"{CHART}#the-number-of-servers"))
+    upgrade, rollback = steps(f"{CHART}#upgrade-and-roll-back")
+    small = "resources: {requests: {cpu: 100m}}"  # so that five servers fit a node with two cores
+    node.edit("values.yaml", "signer:", f"servers: {{replicas: 5, {small}}}\nsigner:")
+    *grow, shrink = steps(f"{CHART}#the-number-of-servers")
+    type_steps(node, grow)
     _require_voters(node, 5)
-    _require_refused(node, "helm rollback caserver -n caserver", "lacks the server caserver-3")
-    node.edit("values.yaml", "servers: {replicas: 5}", "servers: {replicas: 3}")
+    _require_refused(node, rollback, "lacks the server caserver-3")
+    type_steps(node, [rollback])  # the second one ends the pending first one
+    node.edit("values.yaml", "replicas: 5", "replicas: 3")
     _require_refused(node, upgrade, "caserver-3 has a volume")
     await_tunnel(node)
-    (shrink,) = (block for block in _blocks_of_servers() if "cluster remove" in block[0])
-    type_all(node, [*shrink, upgrade])
+    type_steps(node, [shrink])
     _require_voters(node, 3)
 
 

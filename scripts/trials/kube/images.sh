@@ -11,7 +11,8 @@ ldd "${programs[@]}" | grep -o '/lib[^ ]*' | sort -u | sed 's|^|/usr|' |
 tar -c -C /trial/nginx . | podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' --change 'STOPSIGNAL SIGQUIT' \
     - registry.example.com/library/nginx:stable
 rm -r /trial/nginx
-tar -c -C /opt/programs/bin traefik | podman import -q --change 'ENTRYPOINT ["/traefik"]' - registry.example.com/library/traefik:v3
+(cd / && tar -ch lib*/ld-linux* -C /opt/programs/bin traefik) |
+    podman import -q --change 'ENTRYPOINT ["/traefik"]' - registry.example.com/library/traefik:v3
 for image in nginx:stable traefik:v3; do
     podman push -q "registry.example.com/library/$image"
 done

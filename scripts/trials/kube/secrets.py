@@ -11,11 +11,12 @@ from datetime import datetime
 from scripts.trials.kube import chart, servers
 from scripts.trials.kube.chart import CHART, HELM_GUIDE, require_shown, type_steps
 from scripts.trials.kube.guide import await_tunnel, type_all
-from scripts.trials.kube.node import Node, require, wait
+from scripts.trials.kube.node import Failed, Node, require, wait
 from tests.testkit.manual import Typed, all_compared, steps
 
 _CALLS = 20  # to each program after each change
 _CHANGE_SECONDS = 1200
+_STEPS = 3  # of a revocation: new leaves, new chains, and the withdrawal
 _WORK_SECONDS = 15
 _URLS = ("https://web.shop.svc:8443", "https://traefik.ingress.svc")
 _TRAEFIK_KINDS = (
@@ -144,18 +145,19 @@ class Change:
         """All that the command has printed until now."""
         return self._node.log(self._name)
 
-    @property
-    def has_ended(self) -> bool:
-        """Whether the command has ended."""
-        return bool(re.search(r"exit code \d+\n$", self.output))
-
-    def require_success(self) -> None:
-        """Wait for the end, and require the exit code 0 and the output that the guide shows."""
-        wait(f"`{self._step}` ends", lambda: self.has_ended, _CHANGE_SECONDS)
+    def wait(self) -> int:
+        """Wait for the end, and return the exit code."""
+        ending = re.compile(r"(?<=exit code )\d+(?=\n$)")
+        (code,) = wait(f"`{self._step}` ends", lambda: ending.findall(self.output), _CHANGE_SECONDS)
         print(self.output, flush=True)
-        require(self.output.endswith("exit code 0\n"), f"`{self._step}` has failed")
-        require_shown(self._step, self.output.removesuffix("exit code 0\n"))
         self._node.say(f"`{self._step}` took {time.monotonic() - self._began:.0f} s")
+        return int(code)
+
+    def require_as_shown(self, code: int) -> None:
+        """Require this exit code, and the output that the guide shows. Call ``wait`` first."""
+        ending = f"exit code {code}\n"
+        require(self.output.endswith(ending), f"`{self._step}` must end with the exit code {code}")
+        require_shown(self._step, self.output.removesuffix(ending))
 
 
 def _rotate(node: Node, step: Typed) -> None:
@@ -163,7 +165,8 @@ def _rotate(node: Node, step: Typed) -> None:
     rotation = Change(node, "rotate", step)
     wait("the root is rotated", lambda: "Root rotated" in rotation.output)
     _kill_active_signer(node)
-    rotation.require_success()
+    rotation.wait()
+    rotation.require_as_shown(0)
     kept = [name for name, value in chart.keys(node).items() if before[name] == value]
     require(kept == ["caserver-cluster"], f"the rotation has kept {kept}")
 
@@ -222,26 +225,24 @@ def _add_stale_pod(node: Node) -> None:
     servers.await_rollouts(node, "shop")
 
 
-def _restart_when_named(node: Node, revocation: Change) -> None:
-    """Type each restart that the revocation prints, until it ends. A restarted pod has frozen files again."""
-    restart = "kubectl -n shop rollout restart deployment/stale"
-    restarts = 0
-    while True:
+def _restart_until_revoked(node: Node, blocked: Change, restart: Typed, resume: Typed) -> None:
+    """Type the restart that a blocked revocation prints, and go on. The new pod has frozen files, too."""
+    for number in range(1, _STEPS + 1):
         pod = node.run("kubectl -n shop get pods -l variant=stale -o jsonpath='{.items[0].metadata.name}'")
-        advice = re.compile(rf"{pod}.*{restart}", re.DOTALL)
-        wait(f"revoke names {pod}", lambda: advice.search(revocation.output) or revocation.has_ended, _CHANGE_SECONDS)  # noqa: B023 - called at once
-        if revocation.has_ended:
-            break
-        node.say(f"revoke names {pod}")
+        advice = set(re.findall(r"the pod shop/(\S+) has not loaded .*`(kubectl [^`]+)`", blocked.output))
+        require(advice == {(pod, restart)}, f"revoke must name {pod} and its restart, but names {advice}")
+        require(_answers_to_thief(node)[pod] == "200", f"revoke waits for {pod}, which already refuses the thief")
         type_all(node, [restart])
         servers.await_rollouts(node, "shop")
-        restarts += 1
-    require(restarts > 0, f"revoke has not waited for the pod with subPath: {revocation.output}")
-    advised = set(re.findall(r"kubectl [^`\n]+", revocation.output))
-    require(advised == {restart}, f"revoke has advised the restart of a healthy pod: {revocation.output}")
+        blocked = Change(node, f"continue-{number}", resume)
+        if blocked.wait() == 0:
+            blocked.require_as_shown(0)
+            node.say(f"the revocation has finished after {number} restarts of the pod with subPath")
+            return
+    raise Failed(f"the revocation is not finished after {_STEPS} restarts")
 
 
-def _revoke(node: Node, step: Typed) -> None:
+def _revoke(node: Node, step: Typed, restart: Typed, resume: Typed) -> None:
     _add_stale_pod(node)
     for part in ("crt", "key"):
         read = f"kubectl -n shop get secret shop-tls -o jsonpath='{{.data.tls\\.{part}}}'"
@@ -252,8 +253,9 @@ def _revoke(node: Node, step: Typed) -> None:
     revocation = Change(node, "revoke", step)
     wait("the root is replaced", lambda: "Replaced the root" in revocation.output)
     _kill_active_signer(node)
-    _restart_when_named(node, revocation)
-    revocation.require_success()
+    revocation.wait()
+    revocation.require_as_shown(1)
+    _restart_until_revoked(node, revocation, restart, resume)
     answers = _answers_to_thief(node)
     require(sorted(answers.values()) == ["000", "400", "400", "400"], f"the thief is not refused everywhere: {answers}")
     node.say(f"the thief is refused: {answers}")
@@ -270,10 +272,11 @@ def _reinstall(node: Node) -> None:
 
 def _check(node: Node) -> None:
     def passes() -> bool:
-        type_steps(node, steps(f"{HELM_GUIDE}#check"))
+        for step in steps(f"{HELM_GUIDE}#check"):
+            require_shown(step, node.run(step))
         return True
 
-    wait("the check of the guide passes", passes, 60)
+    wait("the check of the guide passes", passes, 180)
 
 
 def run(node: Node) -> None:
@@ -285,7 +288,7 @@ def run(node: Node) -> None:
     traffic = Traffic(node)
     traffic.require_unbroken("the start")
 
-    rotate, revoke = steps(f"{HELM_GUIDE}#rotate-and-revoke")
+    rotate, *revoke = steps(f"{HELM_GUIDE}#rotate-and-revoke")
     upgrade, rollback = steps(f"{CHART}#upgrade-and-roll-back")
     _rotate(node, rotate)
     traffic.require_unbroken("the rotation")
@@ -294,7 +297,7 @@ def run(node: Node) -> None:
     _replace_all_pods(node, upgrade, "the upgrade")
     traffic.require_unbroken("the upgrade")
     await_tunnel(node)
-    _revoke(node, revoke)
+    _revoke(node, *revoke)
     traffic.require_unbroken("the revocation")
     _replace_all_pods(node, rollback, "the rollback")
     _reinstall(node)

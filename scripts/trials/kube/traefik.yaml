@@ -65,4 +65,5 @@ spec:
             - --providers.kubernetescrd.disableclusterscoperesources
             - --global.checknewversion=false
           ports: [{name: tls, containerPort: 8443}]
+          resources: {requests: {cpu: 50m}}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

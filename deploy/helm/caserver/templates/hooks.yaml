@@ -44,7 +44,8 @@ spec:
             - |
               getent hosts caserver-{{ .Values.servers.replicas }}.caserver-peers >/dev/null || exit 0
               echo 'This revision lacks the server caserver-{{ .Values.servers.replicas }}, which runs now.' \
-                'Use `helm upgrade` with the former values and the present servers.replicas; see `caserver help chart`.'
+                'Run `helm rollback` without a revision to end this attempt.' \
+                'Then upgrade with the former values and the present servers.replicas; see `caserver help chart`.'
               exit 1
           resources:
             requests: {cpu: 10m, memory: 32Mi}
