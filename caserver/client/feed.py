@@ -64,7 +64,7 @@ _JUMP = 5.0  # seconds by which the wall clock must jump to count as a suspensio
 # Subjects of problems that concern all services; no service has a slash.
 _BUNDLE, _TOKEN, _GRANTS = "/the trust bundle", "/a token", "/the grants"
 _PARTNERS = "/the bundles of partners and JWT-SVIDs"
-_PACE = 0.5  # seconds between two orders at the signing limit, which saves up unused leaves for one second
+_PACE = 0.75  # seconds from one order at the signing limit to the next; the limit saves unused leaves for one second
 _ROOTS_TIME = 10.0  # seconds in which the new root of a leaf must arrive
 _LISTED_MAX = 5  # services in one line of the log
 _PAUSE = 0.25  # seconds between two questions for the roots, in case something answers blocking queries at once
@@ -430,6 +430,7 @@ class Feed:
             self._holder | ({REPORTER: self._reporter.announced} if self._reporter and roots.reports else {})
         )
         path = "/v1/connect/ca/sign" + (query and f"?{query}")
+        next_at = self._clock.monotonic() + _PACE
         try:
             self._granted_to = self._granted_to or self._servers.log_in()
             # If grant or root change from here on, ``_follow_grants`` finds the wrong key.
@@ -455,7 +456,7 @@ class Feed:
         }
         is_signed = self._receive(roots, {service: private_keys[service] for service in answered}, [*answered.values()])
         if is_paced:
-            self._pause(_PACE)
+            self._pause(max(0.0, next_at - self._clock.monotonic()))
         return is_signed
 
     def _foreign(self, roots: RootsAnswer, services: Iterable[str]) -> dict[str, str]:

@@ -96,13 +96,13 @@ class Reporter:
         is_transient: bool = False,
         before: Reporter | None = None,
         judge: Judge | None = None,
-        may_speak: Callable[[], bool] = lambda: True,
+        may_report: Callable[[], bool] = lambda: True,
     ) -> None:
         """``name`` tells this process from others of the same holder. With ``only_last``, only ``finish`` sends a report.
 
         ``is_transient``: the programs end with this process. ``before`` has reported under the former settings.
         ``judge`` tries the program of a service with ML-DSA chains when the servers ask for that.
-        ``may_speak`` is false while another process may report under this name.
+        ``may_report`` is false while another process may report under this name.
         """
         self.run: str = before.run if before else servers.runtime.entropy.bytes(TAG_LENGTH // 2).hex()
         self.announced = TRANSIENT if is_transient else name  # in orders for leaves
@@ -110,7 +110,7 @@ class Reporter:
         self.name = name
         self._servers = servers
         self._only_last = only_last
-        self._may_speak = may_speak
+        self._may_report = may_report
         self._path = PATH + (f"?{urlencode({'holder': holder})}" if holder else "")
         self._clock, entropy = servers.runtime.clock, servers.runtime.entropy
         self._outages, self._refusals = Backoff(*_RETRY, entropy), Backoff(*_REFUSED_RETRY, entropy)
@@ -222,7 +222,7 @@ class Reporter:
             while not (self._closed or self._is_ending):
                 now = self._clock.monotonic()
                 states, at = ({}, inf) if self._only_last else self._plan(now)
-                if at <= now and not self._may_speak():
+                if at <= now and not self._may_report():
                     at = now + _RETRY[0]
                 if at <= now:
                     return dict(islice(states.items(), SERVICES_MAX))
@@ -369,7 +369,8 @@ def _reported(effect: Effect, supply: _Supply) -> Effect:
     """Return an effect with the obstacle of the feed. Without a leaf, that is the cause of all other obstacles."""
     if not supply.expires_at:
         return Effect(effect.roots, effect.path, obstacle=supply.obstacle, secret=effect.secret)
-    return replace(effect, obstacle=first_of((effect.obstacle, supply.obstacle)), is_pending=False)
+    obstacle = first_of((effect.obstacle, supply.obstacle)) if supply.obstacle else effect.obstacle
+    return replace(effect, obstacle=obstacle, is_pending=False)
 
 
 def _written(service: str, state: _State, now: float) -> ServiceReport:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from http import HTTPStatus
@@ -15,6 +16,7 @@ JSON = "application/json"
 _METADATA = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 RUNNING = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
 _PAGE = 250  # objects in an answer
+_LISTS_MAX = 6  # at once; behind the lists of hundreds of namespaces, a renewal of the Lease would come too late
 _GRANT = "check that the namespace exists, and that the signer has its role; the Helm chart creates the roles"
 _T = TypeVar("_T")
 
@@ -52,6 +54,7 @@ class Kubernetes:
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
         self._uids: dict[str, str] = {}
+        self._lists = asyncio.Semaphore(_LISTS_MAX)
 
     async def read(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None, accept: str = JSON) -> _T:
         """Return an object."""
@@ -103,9 +106,11 @@ class Kubernetes:
 
     async def pages(self, path: str, selectors: Mapping[str, str], accept: str = JSON) -> AsyncIterator[Page]:
         """Yield the list of the objects with some fields or labels. It has every change from before the call."""
-        query = {**selectors, "limit": str(_PAGE)}
+        query = {"limit": str(_PAGE), **selectors}
         while True:
-            yield (page := await self.read(path, Page, query, accept))
+            async with self._lists:
+                page = await self.read(path, Page, query, accept)
+            yield page
             if not page.metadata.continue_:
                 return
             query["continue"] = page.metadata.continue_
