@@ -64,6 +64,7 @@ class SlowestSecret(Struct, frozen=True, rename="pascal", omit_defaults=True, gc
     name: Annotated[_ObjectName, Meta(description="NAMESPACE/NAME")]
     pod: Annotated[_ObjectName | None, Meta(description="NAMESPACE/NAME")] = None
     workload: Annotated[_ObjectName | None, Meta(description="Of the pod, such as deployment/web.")] = None
+    is_abandoned: Annotated[bool, Meta(description="The settings of the signer no longer have it.")] = False
 
 
 class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):

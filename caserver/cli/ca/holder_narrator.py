@@ -96,7 +96,7 @@ class WaitNarrator:
             return
         line = f"Waiting for {self._title(holder)}: {translated(holder['Problem'])}"
         if holder["DueAt"]:
-            line += f", at {holder['DueAt']}"
+            line += f", {'until' if holder['Reason'] == 'Loading' else 'at'} {holder['DueAt']}"
         elif self._needs_remedy(holder):
             line += f"; {translated(holder['Remedy'])}"
         self._lines[is_failing] += 1

@@ -44,3 +44,4 @@ class SlowestSecret(TypedDict):
     Name: str
     Pod: NotRequired[str | None]
     Workload: NotRequired[str | None]
+    IsAbandoned: NotRequired[bool | None]

@@ -9,6 +9,6 @@ Begin with ``pod_certificates``, or with ``tls_secrets/``. ``host.signer_process
   ``orders``: checks or denies one.
 * ``rules``: maps a namespace and service account to a service. ``holders``: tells the servers which pods are gone.
 * ``roots``: writes the ClusterTrustBundle. ``published``: which roots it keeps there.
-* ``api``, ``objects``: the calls and objects of Kubernetes. ``following``: lists and watches them.
+* ``api``, ``objects``: the calls and objects of Kubernetes. ``list_watch``: lists and watches them.
   ``https``: the connection to its API server.
 """

@@ -12,7 +12,7 @@ import structlog
 
 from caserver.common.backoff import Backoff
 from caserver.errors import CaserverError
-from caserver.host.signer.following import Follower
+from caserver.host.signer.list_watch import ListWatch
 from caserver.host.signer.objects import GROUP, REQUESTS, Request
 from caserver.host.signer.orders import Signed
 from caserver.host.signer.part import Dependencies, Part
@@ -42,7 +42,7 @@ class Waiting:
     is_over: bool = False
 
 
-class Watch(Follower):
+class Watch(ListWatch):
     """Keeps the table of open requests."""
 
     def __init__(self, dependencies: Dependencies, delivered: Callable[[str, str], None]) -> None:

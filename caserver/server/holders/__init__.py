@@ -51,7 +51,7 @@ skip            one revocation may go on without a process   in the state, until
 * ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
 * ``receipt_eviction``: which receipts a full table drops.
 * ``pods``: which leaves a pod uses, and when it gets new ones. ``pod_table``: the index of their receipts.
-* ``secret_words``: problem and remedy of a finding, which differ for a Secret of Kubernetes.
+* ``remedies``: problem and remedy of a finding, which differ for a Secret of Kubernetes.
 * ``progress``: which services have followed a rotation.
   ``reissue``: over how many seconds a rotation replaces the leaves.
 """

@@ -393,6 +393,8 @@ class _Count:
         return replace(holding, processes=left, reports=reports) if left else None
 
     def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
+        if holding.holder.keeps_secrets and holding.reports:
+            self._census.deleted_secrets.append(holding)
         if old is not None:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old
         if old is not None or holding.reports or holding.leaf.not_after > self._now:

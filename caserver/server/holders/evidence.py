@@ -211,6 +211,21 @@ def _of_partner(
     return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0, partner=domain)
 
 
+def _without_signer(census: Census) -> _Found:
+    """Return the Secrets of deleted tokens that no other signer has taken over.
+
+    Their pods run on. But the token may be stolen, and its Secrets made up, so no change waits for them.
+    """
+    if not census.deleted_secrets:
+        return []
+    kept = {(holding.service, holding.holder.name) for holding in census.holdings}
+    return [
+        (holding.holder, finding_of(holding, holding.processes[0], Reason.NO_SIGNER))
+        for holding in census.deleted_secrets
+        if holding.processes and (holding.service, holding.holder.name) not in kept
+    ]
+
+
 class _Scale:
     """Judges one holder after the other, and counts them."""
 
@@ -230,6 +245,7 @@ class _Scale:
         self._unverified: _Found = [
             (UNKNOWN, finding_of(holding, holding.processes[0], Reason.NO_REPORTS)) for holding in census.nameless
         ]
+        self._unverified += _without_signer(census)
         self._cut_off: _Found = []
         self._blockers: _Found = []
         self._away: _Found = []
@@ -463,6 +479,8 @@ def _urgency(finding: FullFinding) -> tuple[bool, ...]:
 
 
 def _unverified(process: Process, report: Reported) -> Reason:
+    if (secret := secret_of(report)) and secret.is_abandoned:
+        return Reason.REMOVED
     if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL}:
         return Reason(note_of(report))
     if not report.confirmed:

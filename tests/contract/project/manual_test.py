@@ -217,6 +217,10 @@ def test_every_example_loads(block: str, tmp_path: Path) -> None:
         (tmp_path / "signer.hcl").write_text(f'servers = ["ca1:8501"]\n{block}')
         assert signer_settings.read_settings([str(tmp_path)], {"KUBERNETES_SERVICE_HOST": "api"}).rules.accounts
         return
+    if block.startswith("secret "):
+        (tmp_path / "signer.hcl").write_text(f'servers = ["ca1:8501"]\nkubernetes {{ namespace = "ca" }}\n{block}')
+        assert signer_settings.read_settings([str(tmp_path)], {"KUBERNETES_SERVICE_HOST": "api"}).secrets
+        return
     if block.startswith("service "):
         assert parse_rules(block)
         return

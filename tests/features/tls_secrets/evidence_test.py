@@ -281,3 +281,79 @@ def test_a_report_cannot_put_other_text_into_a_command(pod):
             world.operator.call("PUT", "/v1/connect/ca/report", body, holder="secrets:")
 
     play(story)
+
+
+def test_a_change_during_a_short_refusal_reaches_the_secret():
+    def story(world):
+        world.begin(CHECKED, [QUICK])
+        link = world.kubernetes.keeper.link
+        link.refusals["GET .*/secrets$"] = 403
+        world.api.break_watches()
+        world.wait(2)
+        world.operator.change("rotate")
+        world.wait(3)
+        link.refusals.clear()
+
+        world.until(lambda: world.is_settled, 15)
+
+    play(story)
+
+
+def test_a_removed_secret_is_not_verified_by_another_secret_of_its_service():
+    def story(world):
+        copy = "shop/copy-tls"
+        world.begin(CHECKED | {copy: {"service": "web"}}, [QUICK])
+        del world.kubernetes.settings["secret"][copy]
+        for signer in world.signers:
+            signer.terminate()
+            signer.start()
+        world.wait(15)
+
+        assert named(world.revoke(service="web")["Unverified"]) == [(f"secret {copy}", "Removed", "")]
+
+        world.api.put(key_of(copy), None)
+        world.until(lambda: world.holders()["Verified"], 5)
+
+    play(story)
+
+
+@pytest.mark.parametrize("keeps_mark", [False, True])
+def test_the_delay_begins_anew_after_the_secret_has_had_old_files(keeps_mark):
+    def story(world):
+        world.api.listeners.clear()
+        world.begin({WEB: {"service": "web"}}, [])
+        old = {"data": world.kubernetes.secret(WEB)["data"]}
+        world.operator.change("rotate")
+        world.wait(110)
+
+        (world.api.patch if keeps_mark else world.api.put)(key_of(WEB), old)
+        world.wait(110)
+        assert world.holders()["HoldersBehind"] == 1
+        world.wait(20)
+        assert world.holders()["HoldersBehind"] == (not keeps_mark)
+
+    play(story)
+
+
+def test_a_pod_that_declines_each_handshake_is_not_excused():
+    def story(world):
+        _, broken = world.begin(CHECKED, [QUICK, replace(QUICK, declines=True)])
+
+        assert named(world.revoke(service="web")["Blockers"]) == [(f"secret {WEB}", "CheckFailed", broken.title)]
+
+    play(story)
+
+
+def test_revoke_names_the_secrets_of_a_deleted_token_until_a_signer_has_them_again():
+    def story(world):
+        world.begin(CHECKED, [QUICK])
+        world.may_harm = True
+        world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
+
+        assert named(world.revoke(service="web")["Unverified"]) == [(f"secret {WEB}", "NoSigner", "")]
+
+        world.kubernetes.give_token(["web"])
+        world.until(lambda: world.holders()["Verified"], 90)
+        assert (world.holders()["Unverified"]["Total"], world.accepting_thief()) == (0, [])
+
+    play(story)

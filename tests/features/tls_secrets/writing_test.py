@@ -88,7 +88,7 @@ def test_a_deleted_secret_returns_with_its_key_also_without_servers():
         before = files(world)
         for server in world.cluster.servers.values():
             server.kill()
-        world.wait(30)
+        world.wait(300)
 
         world.api.put(key_of(WEB), None)
         world.until(lambda: world.kubernetes.secret(WEB), 2)
@@ -142,7 +142,7 @@ def test_an_edited_secret_gives_neither_a_withdrawn_root_nor_its_leaf_to_another
         world.revoke(service="web")
         for signer in world.signers:
             signer.kill()
-        mark = '{"signer": "caserver", "secret": "team/copy-tls", "written_at": 1e12}'
+        mark = '{"signer": "caserver", "secret": "team/copy-tls", "service": "web", "written_at": 1e12}'
         world.api.patch(key_of(copy), {"data": stolen, "metadata": {"annotations": {"caserver.internal/memory": mark}}})
         seen = []
         world.api.listeners.append(lambda key, _, after: key == key_of(WEB) and seen.append(after["data"]))
@@ -266,15 +266,18 @@ def test_a_frozen_signer_does_not_bring_a_withdrawn_root_back(clock_stops):
     play(story)
 
 
-def test_a_signer_without_servers_leaves_the_secrets_to_the_other_one():
+def test_the_other_signer_takes_over_from_one_without_servers():
     def story(world):
         world.begin(SECRETS, [POD])
         former = world.kubernetes.keeper
         former.uplink.is_cut = True
 
-        world.until(lambda: world.kubernetes.keeper not in (None, former), 240)
+        world.until(
+            lambda: any(signer.readings("secret_problem") for signer in world.signers if signer is not former), 180
+        )
 
-        assert not former.signer.is_ready()
+        world.wait(60)
+        assert (former.signer.is_ready(), former.readings("secret_problem")) == (False, {})
 
     play(story)
 

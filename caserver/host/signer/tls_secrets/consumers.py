@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
 
@@ -14,7 +13,7 @@ from caserver.host.signer.api import RUNNING, decoded
 from caserver.host.signer.part import Dependencies
 from caserver.host.signer.rules import OBJECT_NAME
 from caserver.host.signer.secret_blocks import SecretBlock, ServicePort
-from caserver.host.signer.tls_secrets.mirror import Mirror
+from caserver.host.signer.tls_secrets.mirror import Mirror, Resource
 from caserver.host.signer.tls_secrets.objects import (
     SERVICE_LABEL,
     Endpoint,
@@ -24,6 +23,9 @@ from caserver.host.signer.tls_secrets.objects import (
     Service,
 )
 
+_SERVICES = Resource("services")
+_SLICES = Resource("endpointslices", api="/apis/discovery.k8s.io/v1")
+_PODS = Resource("pods", RUNNING)
 _FAMILIES = ("IPv4", "IPv6")  # in the order of preference; a name could lead anywhere
 
 
@@ -56,11 +58,9 @@ class Namespace:
     def __init__(self, dependencies: Dependencies, name: str, on_change: Callable[[], object]) -> None:
         self._name = name
         self._on_change = on_change
-        core = f"/api/v1/namespaces/{name}"
-        slices = f"/apis/discovery.k8s.io/v1/namespaces/{name}/endpointslices"
-        self._services = Mirror(dependencies, f"{core}/services", {}, read=_read_ports, on_change=self._changed)
-        self._slices = Mirror(dependencies, slices, {}, read=_read_slice, on_change=self._changed)
-        self._pods = Mirror(dependencies, f"{core}/pods", RUNNING, read=_read_pod, on_change=self._changed)
+        self._services = Mirror(dependencies, name, _SERVICES, read=_read_ports, on_change=self._changed)
+        self._slices = Mirror(dependencies, name, _SLICES, read=_read_slice, on_change=self._changed)
+        self._pods = Mirror(dependencies, name, _PODS, read=_read_pod, on_change=self._changed)
         self.mirrors = self._services, self._slices, self._pods
         self._is_indexed = False
         self._of_service = defaultdict[str, list[_Slice]](list)
@@ -104,7 +104,7 @@ class Namespace:
         if known is not None and known.consumer.uid == target.uid:
             consumer = known.consumer
         else:  # the author of an EndpointSlice can write any name
-            consumer = Consumer(title if re.fullmatch(OBJECT_NAME, title) else "", target.uid)
+            consumer = Consumer(title if OBJECT_NAME.fullmatch(title) else "", target.uid)
         return replace(consumer, address=(endpoint.addresses[0], port), is_ready=endpoint.conditions.ready)
 
     def _changed(self, _name: str) -> None:

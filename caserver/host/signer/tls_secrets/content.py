@@ -13,15 +13,16 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
 from caserver.client.effect import path_of
-from caserver.client.leaf import TrustBundle, read_leaf
+from caserver.client.leaf import Identities, TrustBundle, read_leaf
+from caserver.client.model.clocks import Now
+from caserver.client.model.step import begin
 from caserver.client.model.trust import Stamp
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError
 from caserver.host.signer.published import ANNOTATION
 from caserver.host.signer.secret_blocks import SecretBlock
 from caserver.host.signer.tls_secrets.objects import SecretObject
 from caserver.host.workload.given import Given, last_of_each_root
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import public_key_der, read_all, unreadable_part
 
 LABEL = "caserver.internal/signer"  # its value is the namespace of the signer
 _FORMER = "former.json"
@@ -32,17 +33,19 @@ class Mark(Struct, frozen=True):
 
     signer: str  # its namespace
     secret: str  # NAMESPACE/NAME; a copy of the Secret belongs to the copier
+    service: str
     written_at: float  # epoch seconds of Kubernetes
     stamp: Stamp = Stamp()
 
 
-def mark_of(stored: SecretObject, block: SecretBlock, signer: str) -> Mark | None:
+def mark_of(stored: SecretObject, signer: str) -> Mark | None:
     """Return the mark of a Secret; None unless this signer has created it."""
     try:
         mark = msgspec.json.decode(stored.metadata.annotations[ANNOTATION], type=Mark)
     except (KeyError, ValueError):
         return None
-    return mark if (mark.signer, mark.secret) == (signer, block.title) else None
+    title = f"{stored.metadata.namespace}/{stored.metadata.name}"
+    return mark if (mark.signer, mark.secret) == (signer, title) else None
 
 
 def files_of(given: Given) -> dict[str, bytes]:
@@ -53,20 +56,36 @@ def files_of(given: Given) -> dict[str, bytes]:
 
 def read_identity(files: Mapping[str, bytes], service: str) -> Given | None:
     """Return the identity in a Secret; None if it is damaged, or of another service."""
-    try:
-        leaf = read_leaf(files["tls.crt"].decode(), Secret(files["tls.key"].decode()))
+    with suppress(Exception):  # see ``_tried``
         roots = tuple(root.public_bytes(Encoding.DER) for root in read_all(files["ca.crt"].decode()))
-    except (KeyError, ValueError, CaserverError):
-        return None
-    return Given(leaf, TrustBundle(leaf.trust_domain, roots)) if leaf.service == service else None
+        given = _tried(files["tls.crt"].decode(), Secret(files["tls.key"].decode()), roots)
+        return given if given.leaf.service == service else None
+    return None
 
 
 def read_former(files: Mapping[str, bytes]) -> list[Given]:
     """Return the former identities, the oldest first; none if they are damaged."""
-    with suppress(KeyError, ValueError, RecursionError, CaserverError):
+    with suppress(Exception):  # see ``_tried``
         found = msgspec.json.decode(files[_FORMER], type=list[Given], dec_hook=lambda _, key: Secret(key))
-        return last_of_each_root(found)
+        return last_of_each_root(_tried(given.leaf.chain_pem, given.leaf.key, given.bundle.roots) for given in found)
     return []
+
+
+def _tried(chain_pem: str, key: Secret, roots: tuple[bytes, ...]) -> Given:
+    """Return an identity after reading all its parts; any exception if one is damaged.
+
+    cryptography parses many parts only at their first use. That would be in the feed, and would stop all other Secrets.
+    """
+    leaf = read_leaf(chain_pem, key)
+    bundle = TrustBundle(leaf.trust_domain, roots)
+    for certificate in read_all(chain_pem + bundle.pem):
+        public_key_der(certificate)
+        certificate.public_key()
+        if problem := unreadable_part(certificate):
+            raise ValueError(problem)
+    path_of(leaf.chain, bundle)
+    begin([leaf.service], Identities(bundle=bundle, leaves={leaf.service: leaf}), Now(0.0, leaf.not_before))
+    return Given(leaf, bundle)
 
 
 def former_beside(present: Given, earlier: Sequence[Given], time: float) -> list[Given]:

@@ -1,6 +1,6 @@
 """Finds out which identity is in effect in the pods of a service's Secrets. The oldest one counts.
 
-A pod counts with what the ``check`` of the workload agent has seen. Whatever a check cannot see counts with the version of the
+A pod counts with what the ``check`` of the workload agent has seen. Otherwise it counts with the last version of the
 Secret that is older than ``secret_delay``, and is not verified. That concerns a pod without an endpoint, a closed port, and the
 roots of a program that asks for no client certificate.
 """
@@ -16,7 +16,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_failure
-from caserver.common.environment import Clock, Workers
+from caserver.common.environment import Workers
+from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.tls_secrets.consumers import Consumer
 from caserver.host.signer.tls_secrets.mirror import STALE_AFTER
 from caserver.host.signer.tls_secrets.writer import Writer
@@ -44,7 +45,6 @@ class Use(Struct, frozen=True):
     verified: bool = False
     rules_out_former: bool = False
     port_closed: bool = False
-    other_protocol: bool = False
 
 
 class Checks:
@@ -52,16 +52,17 @@ class Checks:
 
     def __init__(
         self,
+        dependencies: Dependencies,
         writer: Writer,
         *,
         probe: Callable[[tuple[str, int]], Prober],
         on_change: Callable[[], object],
-        clock: Clock,
         workers: Workers,
     ) -> None:
         self._probe = probe
         self._on_change = on_change
-        self._clock = clock
+        self._dependencies = dependencies
+        self._clock = dependencies.clock
         self._workers = workers
         self._consumers: Sequence[Consumer] = ()
         self._running: dict[_Key, tuple[Check, asyncio.Task[None]]] = {}
@@ -87,7 +88,7 @@ class Checks:
         place = SlowestSecret(writer.block.title)
         is_late = self._clock.monotonic() >= writer.differs_since + STALE_AFTER
         if is_unreadable or (is_late and writer.part.problem):
-            yield Use(place, obstacle=Obstacle.WRITE_FAILED)
+            yield Use(place, (None,), (None,), Obstacle.WRITE_FAILED)
         elif writer.differs_since < inf:
             yield Use(place, obstacle=Obstacle.LOADING if is_late else None, is_pending=not is_late)
         if has_unknown_pods:
@@ -112,8 +113,11 @@ class Checks:
             files=(),
             former=self.writer.former,
         )
+        check.worked_at = frozenset(
+            {address}
+        )  # an earlier signer may have had a handshake, so no other protocol is excused
         with structlog.contextvars.bound_contextvars(secret=self.writer.block.title, pod=consumer.pod):
-            return check, asyncio.create_task(check.run())
+            return check, asyncio.create_task(Part(self._dependencies, "secrets", "check the pod").repeat(check.run))
 
     def _check_of(self, consumer: Consumer) -> Check | None:
         running = consumer.address and self._running.get((consumer.uid, consumer.address))
@@ -128,9 +132,8 @@ class Checks:
         check = self._check_of(consumer)
         if check is None or (is_new and check.is_first_look_due):
             use = Use(place, (chain,), (roots,))
-        elif check.is_closed or check.has_other_protocol:  # that is usual while a pod starts or ends
-            is_closed = check.is_closed and consumer.is_ready
-            use = Use(place, (chain,), (roots,), port_closed=is_closed, other_protocol=check.has_other_protocol)
+        elif check.is_closed:  # that is usual while a pod starts or ends
+            use = Use(place, (chain,), (roots,), port_closed=consumer.is_ready)
         else:
             use = _seen(place, check, roots)
         wanted_chain, wanted_roots = _content(latest.given)
@@ -168,9 +171,9 @@ def effect_of(uses: Sequence[Use], history: History) -> Effect:
     chains = [chain for use in uses for chain in use.chains]
     roots, path = history.oldest(chains, [bundle for use in uses for bundle in use.bundles])
     slowest = max(
-        uses, key=lambda use: (use.obstacle == obstacle, use.port_closed, use.other_protocol, not use.verified)
+        uses, key=lambda use: (use.obstacle == obstacle, use.place.is_abandoned, use.port_closed, not use.verified)
     )
-    is_verified = all(use.verified for use in uses)
+    is_verified = all(use.verified for use in uses) and not obstacle
     return Effect(
         roots,
         path,
@@ -179,8 +182,7 @@ def effect_of(uses: Sequence[Use], history: History) -> Effect:
         restart_at=max((use.due_at for use in uses if use.due_at is not None), default=None),
         unchecked=not all(use.rules_out_former for use in uses),
         is_pending=is_pending,
-        verified=is_verified and bool(roots) and not has_failed,
+        verified=is_verified and bool(roots),
         port_closed=slowest.port_closed and not has_failed,
-        other_protocol=slowest.other_protocol and not has_failed,
-        secret=SlowestSecret(slowest.place.name) if is_verified and not obstacle else slowest.place,
+        secret=SlowestSecret(slowest.place.name) if is_verified else slowest.place,
     )

@@ -3,7 +3,7 @@
 The election alone would not stop a signer that was frozen, and wakes up with old roots. So a signer first reads a Secret, then
 renews the Lease, and then writes the Secret only if it is unchanged. Any write of a successor makes one of these steps fail.
 
-The Lease also has the memory of the roots. Whoever can edit a Secret must not choose the roots of other Secrets.
+The Lease also has the memory of the roots. A tenant who can edit a Secret must not choose the roots of other Secrets.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ _HELD = 10.0  # after the beginning of a renewal
 EVERY = 2.0
 _GATHER = 0.1  # between two renewals, at least
 _ATTEMPT = 4.0  # for one renewal, so that a hanging connection does not cost the Lease
+_OFFERED = "caserver.internal/offered"
 _GROUP = "coordination.k8s.io/v1"
 
 
@@ -49,18 +50,27 @@ class Lease:
         self._wanted = asyncio.Event()  # a writer waits for a renewal
         self._renewed = asyncio.Event()  # the next renewal sets it
         self.trust: Trust | None = None  # the holder sets it, and each renewal stores it
+        self.is_offered = (
+            False  # the same; the holder has lost the servers, and goes on only if no other signer has them
+        )
 
     def is_held(self) -> bool:
         """Return whether no other signer can hold the Lease now. Any thread may ask."""
         return self._clock.monotonic() < self._held_until
 
-    async def take(self) -> bool:
-        """Take the Lease if it is free; KubernetesError."""
+    async def is_free(self) -> bool:
+        """Read the Lease, and return whether this signer may take it; KubernetesError."""
         await self._read()
-        if self._stored is not None:
-            self._recall(self._stored)
-        if self._holder not in {"", self._identity} and self._clock.monotonic() < self._changed_at + LASTS:
-            return False
+        if self._stored is None:
+            return True
+        self._recall(self._stored)
+        is_expired = self._clock.monotonic() >= self._changed_at + LASTS
+        is_offered = self._stored.metadata.annotations.get(_OFFERED) == "true"
+        return self._holder in {"", self._identity} or is_expired or is_offered
+
+    async def take(self) -> bool:
+        """Take a Lease that ``is_free``; False if it has changed since."""
+        self.is_offered = False
         return await self._write(self._identity)
 
     async def keep(self) -> None:
@@ -106,7 +116,7 @@ class Lease:
         raise failure
 
     async def _write_as_holder(self, holder: str) -> bool:
-        """A conflict may come from an own write whose answer was lost, or from a new label."""
+        """Write the Lease unless another signer has it. A conflict may also come from a lost answer, or a new label."""
         while self._holder == self._identity:
             if await self._write(holder):
                 return True
@@ -120,7 +130,7 @@ class Lease:
             self._changed_at = self._clock.monotonic()
 
     def _recall(self, stored: LeaseObject) -> None:
-        """Prefer the own memory only to a Lease that has none, or lacks a withdrawal."""
+        """Take the memory in the Lease, unless it lacks a withdrawal that this signer knows."""
         with suppress(KeyError, ValueError):
             found = msgspec.json.decode(stored.metadata.annotations[ANNOTATION], type=Trust)
             if self.trust is None or not lacks_withdrawals(found, self.trust):
@@ -142,6 +152,7 @@ class Lease:
 
     def _document(self, holder: str) -> dict[str, object]:
         own = {ANNOTATION: msgspec.json.encode(replace(self.trust, stamps={})).decode()} if self.trust else {}
+        own[_OFFERED] = str(self.is_offered).lower()
         metadata: dict[str, object] = {"name": NAME, "annotations": own}
         if self._stored is not None:
             former = self._stored.metadata

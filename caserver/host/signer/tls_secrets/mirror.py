@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from math import inf
 from typing import Generic, TypeVar
 
 import msgspec
+from msgspec import Struct
 
 from caserver.host.signer.api import KubernetesError, decoded
-from caserver.host.signer.following import Follower
+from caserver.host.signer.list_watch import ListWatch
 from caserver.host.signer.objects import Object
 from caserver.host.signer.part import Dependencies, Part
 
@@ -18,29 +20,39 @@ STALE_AFTER = 12.0  # seconds without a list or watch, from which a table proves
 _T = TypeVar("_T")
 
 
-class Mirror(Follower, Generic[_T]):
+class Resource(Struct, frozen=True):
+    """A kind of objects, and those of them that matter."""
+
+    name: str
+    selectors: Mapping[str, str] = {}
+    api: str = "/api/v1"
+
+
+class Mirror(ListWatch, Generic[_T]):
     """Keeps the part of each object that the signer needs."""
+
+    _paging: Mapping[str, str] = {"limit": "50"}  # a tenant can give each object a megabyte
 
     def __init__(
         self,
         dependencies: Dependencies,
-        path: str,
-        selectors: Mapping[str, str],
+        namespace: str,
+        resource: Resource,
         *,
         read: Callable[[msgspec.Raw], _T],
         on_change: Callable[[str], object],
     ) -> None:
-        """``path`` ends with the namespace and the resource. ``on_change`` gets the name of an object."""
-        *_, namespace, resource = path.split("/")
+        """``on_change`` gets the name of an object."""
+        part = Part(dependencies, "secrets", f"watch {resource.name}", namespace=namespace)
         super().__init__(
-            dependencies, Part(dependencies, "secrets", f"watch {resource}", namespace=namespace), selectors
+            dependencies, part, resource.selectors, f"{resource.api}/namespaces/{namespace}/{resource.name}"
         )
-        self._list_path = path
         self._read = read
         self._on_change = on_change
         self._lost_at = -inf  # monotonic; when the table was last current
         self.objects: dict[str, _T] = {}  # by name
-        self.is_refused = False  # only an operator can help
+        self.is_allowed = asyncio.Event()  # unless the last list was forbidden
+        self.is_allowed.set()
 
     @property
     def is_stale(self) -> bool:
@@ -51,18 +63,16 @@ class Mirror(Follower, Generic[_T]):
         try:
             await super()._list()
         except KubernetesError as exc:
-            self.is_refused = exc.status == HTTPStatus.FORBIDDEN
+            if exc.status == HTTPStatus.FORBIDDEN:
+                self.is_allowed.clear()
             raise
-        self.is_refused = False
+        self.is_allowed.set()
 
     async def _follow(self) -> None:
         try:
             await super()._follow()
         finally:
             self._lost_at = self._dependencies.clock.monotonic()
-
-    async def _locate(self) -> str:
-        return self._list_path
 
     def _note(self, data: msgspec.Raw, *, is_deleted: bool = False) -> str:
         name = decoded(data, Object).metadata.name
@@ -80,6 +90,3 @@ class Mirror(Follower, Generic[_T]):
     def _drop(self, name: str) -> None:
         self.objects.pop(name, None)
         self._on_change(name)
-
-    def _on_news(self) -> None:
-        """Do nothing: only a changed object is news."""

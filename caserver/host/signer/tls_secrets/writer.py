@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 from math import inf
 
@@ -55,6 +56,7 @@ class Writer:
         self._list_path = f"/api/v1/namespaces/{block.namespace}/secrets"
         self._stored: SecretObject | None = None
         self._must_read = False  # the last write has failed, so the Secret may be different
+        self._is_edited = False  # it has had other files since the latest version, and kubelets may have fetched them
         self._changed = asyncio.Event()
         self._versions: list[Version] = []  # the oldest first
         self.block = block
@@ -72,7 +74,8 @@ class Writer:
     def due_version(self) -> Given | None:
         """Return the identity that each running pod should have by now; None if that is unknown."""
         now = self._clock.monotonic()
-        return next((version.given for version in reversed(self._versions) if version.due_at <= now), None)
+        over = (version.given for version in reversed(self._versions) if version.due_at <= now)
+        return None if self._is_edited else next(over, None)
 
     def next_due_at(self) -> float:
         """Return the monotonic time at which ``due_version`` changes."""
@@ -88,13 +91,15 @@ class Writer:
     def see(self, stored: SecretObject | None) -> None:
         """Take the latest form of the Secret."""
         self._stored = stored
-        if stored and not self._versions and (mark := content.mark_of(stored, self.block, self._signer)):
+        if stored and not self._versions and (mark := content.mark_of(stored, self._signer)):
             self._adopt(stored, mark)
+        known = filter(None, (self.wanted, self.latest.given if self.latest else None))
+        self._is_edited |= stored is not None and not any(_contains(stored, given) for given in known)
         self._compare()
 
-    async def run(self) -> None:
-        """Write each change, until cancelled."""
-        await self.part.repeat(self._round)
+    async def run(self, is_allowed: asyncio.Event) -> None:
+        """Write each change while the namespace is allowed, until cancelled. Otherwise each Secret would log the same error."""
+        await self.part.repeat(partial(self._round, is_allowed))
 
     def _adopt(self, stored: SecretObject, mark: content.Mark) -> None:
         """Continue where another signer has stopped, so that a restart replaces no key."""
@@ -107,17 +112,19 @@ class Writer:
         now = self._clock.monotonic()
         left = written_at + self._dependencies.settings.secret_delay - self._dependencies.kubernetes.transport.time()
         over = [version for version in self._versions if version.due_at <= now]
-        self._versions = [*over[-1:], *self._versions[len(over) :], Version(given, written_at, now + left)]
+        kept = [] if self._is_edited else [*over[-1:], *self._versions[len(over) :]]
+        self._versions = [*kept, Version(given, written_at, now + left)]
+        self._is_edited = False
 
     def _compare(self) -> None:
-        """Only the Secret itself shows that a write has worked, because the answer may be lost."""
+        """Order a write, or note a new version. Only the Secret shows that a write has worked: the answer may be lost."""
         if self.wanted is not None and not self._has(self.wanted):
             self.differs_since = min(self.differs_since, self._clock.monotonic())
             self._changed.set()
         elif self.wanted is not None:
             self.differs_since = inf
             self.part.works()
-            if self.latest is None or self.latest.given != self.wanted:
+            if self._is_edited or self.latest is None or self.latest.given != self.wanted:
                 self.former = self._former_beside(self.wanted)
                 self._add_version(self.wanted, self._dependencies.kubernetes.transport.time())
         self._on_change()
@@ -126,18 +133,18 @@ class Writer:
         stored = self._stored
         if stored is None or stored.metadata.labels.get(content.LABEL) != self._signer:
             return False
-        is_own = content.mark_of(stored, self.block, self._signer) is not None
-        return is_own and content.files_of(given).items() <= stored.data.items()
+        return _contains(stored, given) and content.mark_of(stored, self._signer) is not None
 
     def _former_beside(self, given: Given) -> list[Given]:
         if not (self.block.checks and self.latest):
             return []
         return content.former_beside(given, [*self.former, self.latest.given], self._clock.now().timestamp())
 
-    async def _round(self) -> None:
+    async def _round(self, is_allowed: asyncio.Event) -> None:
         while self.differs_since == inf:
             self._changed.clear()
             await self._changed.wait()
+        await is_allowed.wait()
         try:
             if self._must_read:
                 async with self._writes:
@@ -156,7 +163,7 @@ class Writer:
         return f"{self._list_path}/{self.block.name}"
 
     async def _write(self, stored: SecretObject | None) -> None:
-        if stored is not None and content.mark_of(stored, self.block, self._signer) is None:
+        if stored is not None and content.mark_of(stored, self._signer) is None:
             remedy = "give the block another name, or delete that Secret if nothing needs it"
             raise KubernetesError("a Secret with this name exists, and this signer has not created it", remedy=remedy)
         await self._lease.confirm()
@@ -165,9 +172,15 @@ class Writer:
             given = self.wanted  # only now: a leaf may have come during the wait, which saves a second write
             if given is None or self.differs_since == inf:
                 return
-            mark = content.Mark(self._signer, self.block.title, kubernetes.transport.time(), self.stamp)
+            mark = content.Mark(
+                self._signer, self.block.title, self.block.service, kubernetes.transport.time(), self.stamp
+            )
             document = content.document(self.block, stored, given, self._former_beside(given), mark)
             answer = await kubernetes.write(*(("PATCH", self._path) if stored else ("POST", self._list_path)), document)
         self._must_read = False
         self.see(decoded(answer, SecretObject))
         _log.info("Secret written", secret=self.block.title, valid_until=format_time(given.leaf.not_after))
+
+
+def _contains(stored: SecretObject, given: Given) -> bool:
+    return content.files_of(given).items() <= stored.data.items()

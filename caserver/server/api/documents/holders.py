@@ -13,8 +13,8 @@ from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Group
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.remedies import words_of
 from caserver.server.holders.risks import Risk
-from caserver.server.holders.secret_words import words_of
 from caserver.server.node.survey import Survey
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]

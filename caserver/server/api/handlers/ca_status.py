@@ -30,7 +30,7 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.holders.census import Census
 from caserver.server.holders.findings import rank_of
 from caserver.server.holders.progress import Progress, progress
-from caserver.server.holders.secret_words import words_of
+from caserver.server.holders.remedies import words_of
 from caserver.server.node.survey import Survey
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.selectors import urgent_facts

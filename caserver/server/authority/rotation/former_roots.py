@@ -36,8 +36,8 @@ from caserver.server.holders.excusals import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
+from caserver.server.holders.remedies import words_of
 from caserver.server.holders.reported import Goal
-from caserver.server.holders.secret_words import words_of
 from caserver.server.keys.private_keys import OperatorKey
 from caserver.server.operations.ca import DistrustRoot, Effect, Plan, ShortenChains, WithdrawRoot
 from caserver.server.raft.ports import Leadership

@@ -56,6 +56,7 @@ class Pod:
     is_ready: bool = True
     is_open: bool = True  # its port
     is_blocked: bool = False  # by a NetworkPolicy
+    declines: bool = False  # each handshake of the check
     asks_for_certificate: bool = True
     name: str = field(default="", init=False)
     address: str = field(default="", init=False)
@@ -192,6 +193,8 @@ class _Probe:
             return Handshake(error=TimeoutError("timed out"))
         if not pod.is_open or self._address[1] != PORT:
             return Handshake(error=ConnectionRefusedError("connection refused"))
+        if pod.declines:
+            return Handshake(error=ssl.SSLError("handshake failure"))
         chain = "".join(map(ssl.DER_cert_to_PEM_cert, pod.loaded.chain))
         if not pod.asks_for_certificate:
             return Handshake(chain)

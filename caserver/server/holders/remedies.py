@@ -12,9 +12,8 @@ from caserver.server.holders.reasons import WORDS, Reason
 _LOG = "the log of the signer has the error"
 _START = (
     "start the signer, and check that it reaches the servers and Kubernetes; "
-    "if the Secret is gone for good, run: caserver holders dismiss 'secret NAMESPACE/NAME'"
+    "if the Secret is gone for good, run: caserver holders dismiss 'NAME OF THE HOLDER'"
 )
-_CORRECT_PORT = "correct the port in check, or the program; {restart}"
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
     "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
@@ -30,7 +29,9 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.CHECK_FAILED: (
         "the signer cannot check {pod}",
-        f"check the Service in check, the signer's Role, and that no NetworkPolicy blocks the signer; {_LOG}",
+        (
+            f"check that its node runs, that its port begins with TLS, that no NetworkPolicy blocks the signer, and the signer's Role; {_LOG}"
+        ),
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by the clock of the signer", "set the clock of its node right"),
     Obstacle.NO_LEAF: (
@@ -41,9 +42,14 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Reason.SILENT: ("its signer has not confirmed the change", _START),
     Reason.AWAY: ("its signer is out of contact, and its pods may still run", _START),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", "allow the service, or remove it from the signer"),
-    Reason.REMOVED: ("the signer no longer keeps the Secret", "delete the Secret, and stop the pods that use it"),
-    Reason.PORT_CLOSED: ("the Secret is written, but the port in check is closed at {pod}", _CORRECT_PORT),
-    Reason.OTHER_PROTOCOL: ("check has never got a TLS handshake from {pod}", _CORRECT_PORT),
+    Reason.REMOVED: (
+        "the signer no longer keeps this service in the Secret",
+        "if the Secret still has it, delete the Secret, and stop its pods",
+    ),
+    Reason.PORT_CLOSED: (
+        "the Secret is written, but the port in check is closed at {pod}",
+        "correct the port in check, or the program",
+    ),
     Reason.WRITTEN: _UNSEEN,
     Reason.DELIVERED: _UNSEEN,
 }
@@ -59,7 +65,7 @@ def words_of(finding: FullFinding) -> tuple[str, str]:
 
 
 def _restart(finding: FullFinding, pod: str) -> str:
-    """Any caller can name a pod, so no command deletes one."""
+    """Return how to restart a pod. Any caller can name a pod, so no command deletes one."""
     if not finding.pod or finding.workload.partition("/")[0] not in RESTARTED:
         return f"restart {pod}"
     return f"run `kubectl -n {finding.pod.partition('/')[0]} rollout restart {finding.workload}`"

@@ -1,6 +1,6 @@
 """The work of a signer while it holds the Lease: from the Secrets to the feed, and from the feed to Secrets and reports.
 
-A term begins with what Kubernetes has, and keeps nothing for the next one. So a restart, a takeover and an outage of
+A tenure begins with what Kubernetes has, and keeps nothing for the next one. So a restart, a takeover and an outage of
 Kubernetes are all the same case.
 """
 
@@ -14,9 +14,10 @@ from math import inf
 from typing import TypeVar
 
 import structlog
+from msgspec import Raw
 from msgspec.structs import replace
 
-from caserver.client.client import Answer, ClientError
+from caserver.client.client import Answer
 from caserver.client.effect import Effect, History, is_failure
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
@@ -27,29 +28,32 @@ from caserver.client.reports import Reporter
 from caserver.client.servers import Servers
 from caserver.common.awaiting import first, wait_at_most
 from caserver.common.environment import Workers
+from caserver.common.text.quoting import first_few
 from caserver.host.signer.api import decoded
 from caserver.host.signer.part import Dependencies
 from caserver.host.signer.secret_blocks import SecretBlock, ServicePort
 from caserver.host.signer.tls_secrets.consumers import Namespace, consumers_of
-from caserver.host.signer.tls_secrets.content import LABEL
+from caserver.host.signer.tls_secrets.content import LABEL, mark_of
 from caserver.host.signer.tls_secrets.evidence import Checks, Use, effect_of
 from caserver.host.signer.tls_secrets.lease import Lease
-from caserver.host.signer.tls_secrets.mirror import Mirror
+from caserver.host.signer.tls_secrets.mirror import Mirror, Resource
 from caserver.host.signer.tls_secrets.objects import SecretObject
 from caserver.host.signer.tls_secrets.writer import Writer
 from caserver.host.workload.access import credentials_of, servers_of
 from caserver.host.workload.check import Prober
 from caserver.host.workload.given import Given
-from caserver.pki.effect_report import SECRETS_HOLDER
+from caserver.pki.effect_report import SECRETS_HOLDER, SlowestSecret
 from caserver.pki.post_quantum.trial import REFUSALS, Trial, Verdict
 
-_WRITES_MAX = 8  # at once; the Lease needs a connection, too
-_LOOKS_MAX = 32  # threads that check pods
+_WRITES_MAX = 8  # at once; lists and the Lease need connections, too
+# Threads that check pods. The silent pods of one namespace must not take them all.
+_LOOKS_MAX = 32
+_LOOKS_IN_NAMESPACE = 24
 # Seconds.
 _LISTED_WITHIN = 30.0  # after which the other namespaces go on without one that fails
 _GATHER = 0.1  # between two derivations of the reports
-_TICK = 1.0  # between two looks at what time alone changes
-_CUT_OFF = 120.0  # without an answer of the servers, after which another signer gets its chance
+_TICK = 1.0  # between two looks at the deadlines
+_CUT_OFF = 60.0  # without an answer of the servers, after which another signer may take over
 _T = TypeVar("_T")
 
 _log = structlog.get_logger("caserver.signer")
@@ -67,7 +71,7 @@ class _FewWorkers:
             return await self._workers.run(function, *args)
 
 
-class Term:
+class Tenure:
     """Keeps all Secrets. The Secrets of one service share its leaf."""
 
     def __init__(
@@ -84,6 +88,7 @@ class Term:
         self._effects: dict[str, Effect] = {}
         self._histories = defaultdict[str, History](History)
         self._missing_ports = set[ServicePort]()  # that the log has named
+        self._abandoned: dict[str, str] = {}  # the service of each own Secret that the settings lack
         self._feed: Feed | None = None
         self._of_service = defaultdict[str, list[Checks]](list)
         self._readers = defaultdict[str, set[str]](set)  # by namespace: the services that depend on it
@@ -92,14 +97,16 @@ class Term:
         writes = asyncio.Semaphore(_WRITES_MAX)
         workers = _FewWorkers(dependencies.workers, _LOOKS_MAX)
         blocks = sorted(dependencies.settings.secrets, key=lambda block: block.service)  # as the feed orders leaves
+        served = sorted({block.namespace for block in blocks})
+        lookers = {name: _FewWorkers(workers, _LOOKS_IN_NAMESPACE) for name in served}
         for block in blocks:
             on_change = partial(self._note, block.service)
             self.writers[block.title] = writer = Writer(dependencies, block, lease, writes, on_change)
-            checks = Checks(writer, probe=probe, on_change=on_change, clock=self._clock, workers=workers)
+            checks = Checks(dependencies, writer, probe=probe, on_change=on_change, workers=lookers[block.namespace])
             self._of_service[block.service].append(checks)
             for name in (block.namespace, *block.pod_namespaces):
                 self._readers[name].add(block.service)
-        self._secrets = {name: self._mirror(name) for name in sorted({block.namespace for block in blocks})}
+        self._secrets = {name: self._mirror(name) for name in served}
         self._namespaces = {
             name: Namespace(dependencies, name, partial(self._note_namespace, name))
             for name in sorted({name for block in blocks for name in block.pod_namespaces})
@@ -110,7 +117,7 @@ class Term:
         ]
 
     async def run(self) -> None:
-        """Work until cancelled; ClientError if this signer has lost the servers."""
+        """Work until cancelled."""
         try:
             await first(self._supply(), *(mirror.run() for mirror in self._mirrors))
         finally:
@@ -127,23 +134,31 @@ class Term:
         of_feed = self._feed.problem(block.service) if self._feed else ""
         return self.writers[block.title].part.problem or of_feed or of_pods
 
-    def _mirror(self, namespace: str) -> Mirror[SecretObject]:
-        return Mirror(
-            self._dependencies,
-            f"/api/v1/namespaces/{namespace}/secrets",
-            {"labelSelector": f"{LABEL}={self._dependencies.settings.endpoint.namespace}"},
-            read=partial(decoded, kind=SecretObject),
-            on_change=partial(self._see, namespace),
-        )
+    def _mirror(self, namespace: str) -> Mirror[SecretObject | str]:
+        own = Resource("secrets", {"labelSelector": f"{LABEL}={self._dependencies.settings.endpoint.namespace}"})
+        on_change = partial(self._see, namespace)
+        return Mirror(self._dependencies, namespace, own, read=self._read, on_change=on_change)
+
+    def _read(self, data: Raw) -> SecretObject | str:
+        """Return a Secret; only its service if the settings lack it, because a tenant can label any number of them."""
+        stored = decoded(data, SecretObject)
+        if f"{stored.metadata.namespace}/{stored.metadata.name}" in self.writers:
+            return stored
+        mark = mark_of(stored, self._dependencies.settings.endpoint.namespace)
+        return mark.service if mark else ""
 
     def _see(self, namespace: str, name: str) -> None:
-        stored = self._secrets[namespace].objects.get(name)
-        if writer := self.writers.get(f"{namespace}/{name}"):
-            writer.see(stored)
-        elif stored is not None:
-            _log.warning(
-                "the settings lack a Secret of this signer, so its leaf will expire", secret=f"{namespace}/{name}"
-            )
+        title = f"{namespace}/{name}"
+        found = self._secrets[namespace].objects.get(name)
+        if writer := self.writers.get(title):
+            writer.see(found if isinstance(found, SecretObject) else None)
+            return
+        self._abandoned.pop(title, None)
+        if found and isinstance(found, str):
+            _log.warning("the settings lack a Secret of this signer, so its leaf will expire", secret=title)
+            if found in self._of_service:  # otherwise the servers notice that the service is missing
+                self._abandoned[title] = found
+        self._outdated.update(self._of_service)
 
     def _note(self, service: str) -> None:
         self._outdated.add(service)
@@ -159,10 +174,11 @@ class Term:
     async def _supply(self) -> None:
         deadline = self._clock.monotonic() + _LISTED_WITHIN
         while self._clock.monotonic() < deadline and any(
-            mirror.is_stale and not mirror.is_refused for mirror in self._mirrors
+            mirror.is_stale and mirror.is_allowed.is_set() for mirror in self._mirrors
         ):
             await self._clock.sleep(_GATHER)
-        await first(self._follow(*self._start_feed()), *(writer.run() for writer in self.writers.values()))
+        writing = (writer.run(self._secrets[writer.block.namespace].is_allowed) for writer in self.writers.values())
+        await first(self._follow(*self._start_feed()), *writing)
 
     def _start_feed(self) -> tuple[Feed, Reporter]:
         settings = self._dependencies.settings
@@ -174,7 +190,7 @@ class Term:
 
         credentials = credentials_of(settings.access, send_login, runtime)
         servers: Servers = servers_of(settings.access, credentials, runtime=runtime)
-        reporter = Reporter(servers, self._reporter, holder=holder, judge=self._verdict, may_speak=self._lease.is_held)
+        reporter = Reporter(servers, self._reporter, holder=holder, judge=self._verdict, may_report=self._lease.is_held)
         self._feed = Feed(
             servers,
             self._of_service,
@@ -198,6 +214,12 @@ class Term:
             files[leaf.service] = Files(leaf, version.given.bundle, is_unchanged=False, revision="")
             stamps[fingerprint(leaf.chain[0])] = writer.stamp
             self._histories[leaf.service].add(leaf, version.given.bundle)
+        if found and self._lease.trust is None:
+            _log.warning(
+                "the Lease names no CA, so the signer stays with the CA of the Secrets",
+                secrets=first_few([writer.block.title for _, writer in found]),
+                remedy="to move to another CA, stop the signers, and delete the Lease and these Secrets",
+            )
         identities = recalled(Identities(), Identities(trust=self._lease.trust), files)
         return replace(identities, trust=identities.trust and replace(identities.trust, stamps=stamps))
 
@@ -206,14 +228,14 @@ class Term:
         version = 0  # of the identities that the writers have
         stale: list[bool] = []
         contact_at = self._clock.monotonic()
-        while self._clock.monotonic() < contact_at + _CUT_OFF:
+        while True:
             self._changed.clear()
             if feed.has_contact:
                 self.has_answer = True
                 contact_at = self._clock.monotonic()
+            self._lease.is_offered = self._clock.monotonic() > contact_at + _CUT_OFF
             if stale != (stale := [mirror.is_stale for mirror in self._mirrors]):
                 self._outdated.update(self._of_service)
-                version = 0
             identities = feed.identities
             if self.has_answer and identities.version > version:
                 version = identities.version
@@ -222,13 +244,10 @@ class Term:
             reporter.update(version, dict(self._effects))
             await self._clock.sleep(_GATHER)
             await wait_at_most(self._clock, _TICK, self._changed.wait())
-        raise ClientError(f"the servers have given no usable answer for {_CUT_OFF:g} seconds")
 
     def _pass_on(self, identities: Identities) -> None:
         self._lease.trust = identities.trust or self._lease.trust
         for writer in self.writers.values():
-            if self._secrets[writer.block.namespace].is_refused:  # the log has one line for the whole namespace
-                continue
             if given := _next_identity(writer, identities):
                 self._histories[writer.block.service].add(given.leaf, given.bundle)
                 writer.want(given, stored_stamp(given.leaf, identities.trust.stamps if identities.trust else {}))
@@ -240,6 +259,8 @@ class Term:
         for service in sorted(services):
             siblings = self._of_service[service]
             uses = [use for checks in siblings for use in self._uses(checks)]
+            abandoned = (title for title, its in self._abandoned.items() if its == service)
+            uses += [Use(SlowestSecret(title, is_abandoned=True)) for title in abandoned]
             self._effects[service] = effect_of(uses, self._histories[service])
             is_unwritten = any(checks.writer.differs_since < inf for checks in siblings)
             due_at = min(checks.writer.next_due_at() for checks in siblings)
@@ -266,7 +287,7 @@ class Term:
 
 
 def _next_identity(writer: Writer, identities: Identities) -> Given | None:
-    """Return what a Secret should have; None if that is unknown, or the writer has it.
+    """Return the next identity of a Secret; None if there is no new one.
 
     Without a new leaf, a Secret still needs the new roots. It then keeps its own leaf: the feed may have a forged one from
     another Secret of the service.

@@ -19,13 +19,16 @@ _TRIAL = 4  # of the first watch, and of each after a failure; an API server may
 _PAUSE = 1.0  # between the beginnings of two watches
 
 
-class Follower(ABC):
+class ListWatch(ABC):
     """Keeps the table of a subclass equal to some objects."""
 
-    def __init__(self, dependencies: Dependencies, part: Part, selectors: Mapping[str, str]) -> None:
+    _paging: Mapping[str, str] = {}  # further parameters of a list
+
+    def __init__(self, dependencies: Dependencies, part: Part, selectors: Mapping[str, str], path: str = "") -> None:
+        """Without ``path``, the subclass must find it in ``_locate``."""
         self._dependencies = dependencies
         self._selectors = selectors
-        self._path = ""
+        self._path = path
         self._since = ""  # the resourceVersion from which the next watch continues
         self.part = part
         self.is_current = False  # the table, as far as the signer can tell
@@ -35,9 +38,9 @@ class Follower(ABC):
         """Follow until cancelled."""
         await self.part.repeat(self._round)
 
-    @abstractmethod
     async def _locate(self) -> str:
         """Return the path of the list."""
+        return self._path
 
     @abstractmethod
     def _note(self, data: msgspec.Raw, *, is_deleted: bool = False) -> str:
@@ -47,8 +50,7 @@ class Follower(ABC):
     def _keep_only(self, keys: Collection[str]) -> None:
         """Forget the objects that a whole list has lacked."""
 
-    @abstractmethod
-    def _on_news(self) -> None:
+    def _on_news(self) -> None:  # noqa: B027 - optional
         """React to a list, an event, or the end of a watch."""
 
     async def _round(self) -> None:
@@ -70,7 +72,7 @@ class Follower(ABC):
     async def _list(self) -> None:
         self._path = await self._locate()
         keys = set[str]()
-        async for page in self._dependencies.kubernetes.pages(self._path, self._selectors):
+        async for page in self._dependencies.kubernetes.pages(self._path, {**self._selectors, **self._paging}):
             self._since = page.metadata.resource_version
             keys.update(map(self._note, page.items or ()))
         self._keep_only(keys)
