@@ -25,6 +25,7 @@ from scripts.benchmarks import (
     peers,
     pods,
     revoke,
+    secrets,
     start,
     vault,
     waiters,
@@ -61,6 +62,7 @@ def parse() -> argparse.Namespace:
     add("commit", commit, seconds=5)
     add("peers", peers, seconds=2)
     pods.add_options(add("pods", pods))
+    secrets.add_options(add("secrets", secrets))
     add("vault", vault, seconds=5)
     flood_options = add("flood", flood, seconds=5)
     flood_options.add_argument("--kind", choices=flood.FLOODS, action="append", help="repeatable; default all")

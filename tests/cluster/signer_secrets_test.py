@@ -133,7 +133,6 @@ def connects(server: Files, client: Files) -> bool:
         suppress(OSError),
         tls_context(client, is_server=False).wrap_socket(plain) as connection,
     ):
-        connection.sendall(b"x")
         return connection.recv(1) == b"x"
     return False
 
@@ -221,8 +220,9 @@ def test_a_changed_or_deleted_secret_returns_with_its_key(site, tmp_path):
 def test_two_signers_take_turns_and_replace_no_key(site, tmp_path):
     def await_successor() -> None:
         """A signer repairs a Secret only after it has taken the Lease, and has heard from the servers."""
-        site.kubernetes.call("PATCH", secret_path(BATCH), {"stringData": {"ca.crt": "damaged"}})
-        assert site.files(BATCH, lambda found: found["ca.crt"] != b"damaged") == batch
+        changed = batch["ca.crt"] + b"\n"  # still readable; otherwise a successor would need a new key
+        site.kubernetes.call("PATCH", secret_path(BATCH), {"stringData": {"ca.crt": changed.decode()}})
+        assert site.files(BATCH, lambda found: found["ca.crt"] != changed) == batch
 
     with site.signer(tmp_path / "one") as one, site.signer(tmp_path / "other") as other:
         web = site.secret(WEB)

@@ -12,9 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.consul import find_program
+from tests.testkit.programs.helm import NEEDS_HELM
 from tests.testkit.programs.kubernetes import missing_programs
 from tests.testkit.programs.new_openssl import needs_new_openssl
 from tests.testkit.trials.command_site import DAILY, OTHERS
@@ -50,6 +52,18 @@ def test_one_signer_and_two_answer_all_waiting_requests() -> None:
     _, _, *rows = bench("pods", "--requests=10", "--rounds=1").splitlines()
 
     assert [(row.split()[0], int(row.split()[-1]) >= 10) for row in rows] == [("1", True), ("2", True)]
+
+
+@NEEDS_HELM
+@pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")
+def test_checked_secrets_in_several_namespaces_follow_a_rotation() -> None:
+    if reason := netns.unavailable():
+        pytest.skip(reason)
+
+    _, _, *rows, memory = bench("secrets", "--secrets=6", "--namespaces=2", "--check", "--rounds=1").splitlines()
+
+    assert [int(row.split()[-1]) >= 6 for row in rows] == [True] * 3
+    assert memory.endswith(" MB")
 
 
 @needs_new_openssl

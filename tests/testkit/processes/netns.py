@@ -122,6 +122,12 @@ class Networks:
         subprocess.run([*prefix, "ip", "-batch", "-"], input=text, text=True, check=True, capture_output=True)
 
 
+def make_local(network: str) -> None:
+    """Give all addresses of a network to the loopback interface, in our own network namespace."""
+    _require_own_namespaces()
+    subprocess.run(["ip", "-batch", "-"], input=f"link set lo up\naddr add {network} dev lo\n", text=True, check=True)
+
+
 def mount_small(directory: Path, *, mebibytes: int) -> None:
     """Mount a small file system in memory at ``directory``, in our own mount namespace."""
     _require_own_namespaces()

@@ -9,6 +9,7 @@ import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -112,14 +113,22 @@ def tls_context(files: Files, *, is_server: bool) -> ssl.SSLContext:
 
 @contextmanager
 def tls_server(address: tuple[str, int], files_at: Callable[[str], Files]) -> Iterator[tuple[str, int]]:
-    """Run an echo server with mutual TLS, and yield its address. It asks for the files of the called host each time."""
+    """Run a server with mutual TLS, and yield its address. It sends one byte to each client that it accepts.
+
+    For each connection, it asks for the files of the called host.
+    """
+
+    @cache
+    def context_with(*files: tuple[str, bytes]) -> ssl.SSLContext:
+        return tls_context(dict(files), is_server=True)
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
-            context = tls_context(files_at(self.request.getsockname()[0]), is_server=True)
+            context = context_with(*files_at(self.request.getsockname()[0]).items())
             self.request.settimeout(ENDS_WITHIN)
             with suppress(OSError), context.wrap_socket(self.request, server_side=True) as connection:
-                connection.sendall(connection.recv(1))
+                connection.sendall(b"x")
+                connection.recv(1)
 
     class Server(socketserver.ThreadingTCPServer):
         request_queue_size = 128
