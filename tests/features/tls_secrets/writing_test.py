@@ -202,9 +202,14 @@ def test_a_secret_that_has_left_the_settings_stays_and_is_named():
         restart_signers(world)
 
         assert world.api.writes[key_of("team/old-tls")] == 1
-        assert logged(world, "team/old-tls")
         reasons = {holder["Holder"]: holder["Reason"] for holder in world.holders()["Unverified"]["Named"]}
         assert reasons["secret team/old-tls"] == "Removed"
+        warnings = logged(world, "team/old-tls")
+
+        world.api.put(key_of("team/old-tls"), None)
+        world.wait(2)
+
+        assert logged(world, "team/old-tls") == warnings != []
 
     play(story)
 
@@ -330,3 +335,49 @@ def test_secrets_wait_for_the_cluster_level():
         world.until(lambda: world.kubernetes.secret(WEB), 15)
 
     play(story, level=HIGHEST_LEVEL - 1)
+
+
+def test_a_secret_that_is_deleted_between_two_watches_returns():
+    def story(world):
+        world.begin(SECRETS, [])
+        world.api.break_watches()
+        world.api.put(key_of(WEB), None)
+
+        world.until(lambda: world.kubernetes.secret(WEB), 15)
+
+    play(story)
+
+
+def test_watches_that_end_after_one_event_begin_once_a_second():
+    def story(world):
+        world.begin({DB: SECRETS[DB]}, [])
+        watch = world.api.watch
+        opened = []
+
+        def short(path, query):
+            opened.append(path)
+            queue = watch(path, query)
+            queue.put_nowait(world.api.bookmark())
+            queue.put_nowait(None)
+            return queue
+
+        world.api.watch = short
+        world.api.expire_watches()
+        world.wait(10)
+
+        assert 5 <= len(opened) <= 11
+
+    play(story)
+
+
+def test_the_log_names_a_missing_service_each_time_that_it_vanishes():
+    def story(world):
+        world.begin(SECRETS, [])
+        world.kubernetes.create(replace(POD))
+        world.wait(2)
+        world.api.put(("services", "shop", "web"), None)
+        world.wait(2)
+
+        assert len(logged(world, "no Service has the port")) == 2
+
+    play(story)
