@@ -199,7 +199,8 @@ def revocation_seconds(found: Holders, *, settle: float, pause: float) -> int:
         return 0
     step = (pause if found["Confirmed"] or found["Moving"] else 0) + (0 if waits["IsConfirmed"] else settle)
     last = settle if found.get("Unverified", {}).get("Total") else 0
-    return ceil(waits["FirstStepSeconds"] + 2 * max(step, last) + last + waits["PartnerSeconds"])
+    kubelets = len(_STEPS) * waits.get("SecretSeconds", 0)
+    return ceil(waits["FirstStepSeconds"] + 2 * max(step, last) + last + kubelets + waits["PartnerSeconds"])
 
 
 def check_revocation(found: Holders, *, settle: float, pause: float) -> Check:

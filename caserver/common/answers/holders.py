@@ -62,6 +62,7 @@ class RevocationWaits(TypedDict):
     PartnerSeconds: int
     FilePartners: list[str]
     BetterLimit: int
+    SecretSeconds: int
 
 
 class Straggler(TypedDict):

@@ -86,6 +86,7 @@ class Evidence(Struct):
     reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
+    has_secrets: bool = False  # so each step waits for kubelets
     # Those of the moving reporters that only their next report changes: one connected process, without a failure.
     followers: list[tuple[Holding, FullFinding]] = field(default_factory=list)
 
@@ -335,6 +336,7 @@ class _Scale:
         evidence = self._evidence
         reports = [process.report for process in processes if process.report]
         evidence.reporting_hosts.add(holding.host_id)
+        evidence.has_secrets |= holding.holder.keeps_secrets
         evidence.serves_bundle |= any(report.serves_bundle for report in reports)
         if lagging := [*self._lagging(processes)]:
             finding = min((self._of_lagging(holding, *item) for item in lagging), key=_urgency)

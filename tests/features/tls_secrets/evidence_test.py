@@ -5,6 +5,8 @@ from dataclasses import replace
 import pytest
 
 from caserver.client.client import ClientError
+from caserver.common.holder_times import PAUSE, SETTLE
+from caserver.health.holders import revocation_seconds
 from tests.sim.mesh.tls_secrets.kubernetes import Pod, key_of
 from tests.sim.mesh.tls_secrets.world import SETTLED, play
 from tests.testkit.cli.narration import PLAIN, follow
@@ -97,8 +99,11 @@ def test_without_evidence_each_step_waits_for_the_delay_and_is_not_verified(chec
     def story(world):
         last = world.begin({WEB: {"service": "web", "check": check}}, pods, secret_delay="95s")[-1]
 
+        foreseen = revocation_seconds(world.holders(), settle=SETTLE, pause=PAUSE)
+
         result, seconds = timed_revocation(world)
 
+        assert seconds < foreseen < 450
         steps = 3 if pods[-1].asks_for_certificate else 2  # otherwise the check sees the shorter chain
         assert steps * 95 < seconds < 3 * 95 + 60
         assert named(result["Unverified"]) == [(f"secret {WEB}", reason, last.title * has_pod)]

@@ -58,6 +58,7 @@ class RevocationWaits(Document, frozen=True):
     partner_seconds: Annotated[int, Meta(description="Until partners have confirmed the withdrawal.")]
     file_partners: Annotated[tuple[str, ...], Meta(description="Trust domains that need a new file.")]
     better_limit: Annotated[int, Meta(description="A CSRMaxPerSecond that shortens a slow reissue; otherwise 0.")]
+    secret_seconds: Annotated[int, Meta(description="That each step usually needs for Secrets, at most; or 0.")]
 
     @classmethod
     def of(cls, found: RevocationTime) -> RevocationWaits:
@@ -71,6 +72,7 @@ class RevocationWaits(Document, frozen=True):
             partner_seconds=found.partners,
             file_partners=found.file_partners,
             better_limit=found.better_limit,
+            secret_seconds=found.secret_delay,
         )
 
 

@@ -2,7 +2,8 @@
 
 ``revocation_progress`` decides on the real waits; a test compares the two.
 
-The estimate lacks the spreads of the commands of hosts, because the servers do not know those settings in advance.
+The estimate lacks the spreads of the commands of hosts, and takes the default of ``secret_delay``, because
+ the servers do not know those settings in advance.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from math import ceil
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.pod_times import SECRET_DELAY
 from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
 from caserver.server.authority.rotation.revocation_progress import last_deletion, unseen_holders
 from caserver.server.holders.census import Census
@@ -44,6 +46,7 @@ class RevocationTime(Struct, frozen=True):
     partners: int  # until partners have confirmed the withdrawal
     file_partners: tuple[str, ...]  # an operator must give them a new file
     better_limit: int  # a CSRMaxPerSecond that shortens a slow window; 0 if none is needed, or none helps
+    secret_delay: int = 0  # in each step, until pods have loaded their Secrets; 0 without Secrets
 
 
 def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: int, now: int) -> RevocationTime | None:
@@ -76,6 +79,7 @@ def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: 
         partners=max(confirming, default=0),
         file_partners=tuple(each.trust_domain for each in partners if each.endpoint.profile == "file"),
         better_limit=min(needed, int(SIGNED_MAX)) if is_limited else 0,
+        secret_delay=SECRET_DELAY if evidence.has_secrets else 0,
     )
 
 
