@@ -15,6 +15,7 @@ from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import Servers
 from caserver.common.awaiting import first
 from caserver.common.environment import Workers
+from caserver.common.net.tls_memory import narrow_all_connections
 from caserver.common.telemetry.metrics import (
     SIGNER_PROBLEM,
     Reading,
@@ -42,6 +43,7 @@ def run(settings: Settings) -> int:
     """Run until SIGTERM or SIGINT; return 0 then, and 1 after a failure, which is logged."""
     check_tls(settings.access)
     configure_logs(settings)
+    narrow_all_connections()  # each namespace has up to four watches
     for warning in settings.warnings:
         _log.warning(warning)
     try:

@@ -57,6 +57,11 @@ class NarrowTLS(sslproto.SSLProtocol):
         super()._do_write()  # type: ignore[misc]
 
 
+def narrow_all_connections() -> None:
+    """Give each later TLS connection of asyncio in this process a small buffer. A client cannot choose another class."""
+    sslproto.SSLProtocol.max_size = READ_BYTES
+
+
 def can_narrow(base: type = sslproto.SSLProtocol) -> bool:
     """Return whether asyncio still has the constructor and the private names that ``NarrowTLS`` relies on."""
     arguments = list(inspect.signature(base).parameters)[:5]

@@ -55,10 +55,10 @@ class Part:
                 await work()
                 continue
             except (ClientError, KubernetesError) as exc:
-                self._note(f"{exc}; {exc.remedy}" if exc.remedy else str(exc))
+                self.fails(f"{exc}; {exc.remedy}" if exc.remedy else str(exc))
             except Exception as exc:  # noqa: BLE001 - it is logged
                 _log.exception("unexpected error", part=self.name, **self._subject)
-                self._note(repr(exc))
+                self.fails(repr(exc))
             await self._clock.sleep(self._backoff.next())
 
     def works(self) -> None:
@@ -68,7 +68,8 @@ class Part:
             self.problem = ""
             _log.info(f"can {self._task} again", **self._subject)
 
-    def _note(self, problem: str) -> None:
+    def fails(self, problem: str) -> None:
+        """Note a problem, and log it if it is new."""
         if problem != self.problem:
             self.problem = problem
             _log.warning(f"cannot {self._task}", error=problem, **self._subject)

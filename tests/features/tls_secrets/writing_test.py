@@ -381,3 +381,23 @@ def test_the_log_names_a_missing_service_each_time_that_it_vanishes():
         assert len(logged(world, "no Service has the port")) == 2
 
     play(story)
+
+
+def test_a_signer_goes_on_with_its_new_leaves_after_an_outage_of_kubernetes():
+    def story(world):
+        world.begin(SECRETS, [POD])
+        keeper = world.kubernetes.keeper
+        for signer in world.signers:
+            signer.link.refusals[""] = 503
+        world.api.break_watches()
+        world.operator.change("rotate")
+        world.wait(120)
+        assert keeper.problem.startswith("the Lease cannot be renewed: Kubernetes answers 503")
+        assert world.holders()["HoldersBehind"] == 2
+
+        keeper.link.refusals.clear()
+        world.until(lambda: world.is_settled and not keeper.problem, 15)
+
+        assert world.cluster.machine.state.active_root.live_leaves == 2
+
+    play(story)

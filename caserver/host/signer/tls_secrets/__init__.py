@@ -7,4 +7,5 @@ programs, and the same reports reach the servers. A Secret takes the place of a 
 * ``tenure``: the work while it has the Lease. ``mirror``: the objects of one namespace. ``objects``: their members.
 * ``writer``: keeps one Secret equal to its identity. ``content``: what a Secret contains.
 * ``consumers``: finds the pods of a Secret. ``evidence``: checks them, and derives the report on a service.
+  ``looks``: limits the handshakes of all checks together.
 """

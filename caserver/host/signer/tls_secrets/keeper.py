@@ -72,7 +72,7 @@ class Keeper:
         self._tenure = Tenure(dependencies, self._lease, lasting_name(cluster, lease.NAME), self._probe)
         _log.info("this signer keeps the Secrets", secrets=len(dependencies.settings.secrets))
         try:
-            await first(self._lease.keep(), self._tenure.run())
+            await first(self._lease.keep(self._part), self._tenure.run())
         finally:
             self._tenure = None
         raise KubernetesError("this signer has lost the Lease")

@@ -21,7 +21,7 @@ from caserver.client.model.trust import Trust
 from caserver.common.awaiting import wait_at_most, within
 from caserver.host.signer.api import KubernetesError, decoded
 from caserver.host.signer.objects import stamp
-from caserver.host.signer.part import Dependencies
+from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.published import ANNOTATION, lacks_withdrawals
 from caserver.host.signer.tls_secrets.objects import LeaseObject
 
@@ -73,15 +73,18 @@ class Lease:
         self.is_offered = False
         return await self._write(self._identity)
 
-    async def keep(self) -> None:
-        """Renew the Lease, and return when it is lost. KubernetesError if no renewal has worked for too long."""
+    async def keep(self, part: Part) -> None:
+        """Renew the Lease, and return when another signer has it. ``part`` gets a failure that lasts.
+
+        A late renewal only delays writes and reports. If it ended the work, an overload would cause all lists and checks again.
+        """
         while True:
             await self._clock.sleep(_GATHER)
             await wait_at_most(self._clock, EVERY, self._wanted.wait())
             self._wanted.clear()
             renewed = self._renewed
             self._renewed = asyncio.Event()
-            if not await self._renew():
+            if not await self._renew(part):
                 self._held_until = -inf
                 return
             renewed.set()
@@ -103,17 +106,18 @@ class Lease:
     def _holder(self) -> str:
         return self._stored.spec.holder_identity if self._stored else ""
 
-    async def _renew(self) -> bool:
-        failure = KubernetesError("the renewal of the Lease has not ended in time")
-        while (left := self._held_until - self._clock.monotonic()) > 0:
+    async def _renew(self, part: Part) -> bool:
+        while True:
             try:
-                return await within(self._clock, min(left, _ATTEMPT), self._write_as_holder(self._identity))
-            except KubernetesError as exc:
-                failure = exc
-                await self._clock.sleep(EVERY / 4)
-            except TimeoutError:
-                continue
-        raise failure
+                limit = _ATTEMPT if self.is_held() else LASTS
+                is_own = await within(self._clock, limit, self._write_as_holder(self._identity))
+            except (KubernetesError, TimeoutError) as exc:
+                if not self.is_held():
+                    part.fails(f"the Lease cannot be renewed: {str(exc) or 'no answer in time'}")
+                await self._clock.sleep(EVERY / 2)
+            else:
+                part.works()
+                return is_own
 
     async def _write_as_holder(self, holder: str) -> bool:
         """Write the Lease unless another signer has it. A conflict may also come from a lost answer, or a new label."""

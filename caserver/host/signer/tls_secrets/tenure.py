@@ -1,7 +1,7 @@
 """The work of a signer while it holds the Lease: from the Secrets to the feed, and from the feed to Secrets and reports.
 
-A tenure begins with what Kubernetes has, and keeps nothing for the next one. So a restart, a takeover and an outage of
-Kubernetes are all the same case.
+A tenure begins with what Kubernetes has, and keeps nothing for the next one. So a restart and a takeover are the
+same case.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
 from math import inf
-from typing import TypeVar
 
 import structlog
 from msgspec import Raw
@@ -27,7 +26,6 @@ from caserver.client.model.stored import Files, recalled
 from caserver.client.reports import Reporter
 from caserver.client.servers import Servers
 from caserver.common.awaiting import first, wait_at_most
-from caserver.common.environment import Workers
 from caserver.common.text.quoting import first_few
 from caserver.host.signer.api import decoded
 from caserver.host.signer.part import Dependencies
@@ -36,6 +34,7 @@ from caserver.host.signer.tls_secrets.consumers import Namespace, consumers_of
 from caserver.host.signer.tls_secrets.content import LABEL, mark_of
 from caserver.host.signer.tls_secrets.evidence import Checks, Use, effect_of
 from caserver.host.signer.tls_secrets.lease import Lease
+from caserver.host.signer.tls_secrets.looks import workers_for_checks
 from caserver.host.signer.tls_secrets.mirror import Mirror, Resource
 from caserver.host.signer.tls_secrets.objects import SecretObject
 from caserver.host.signer.tls_secrets.writer import Writer
@@ -46,29 +45,13 @@ from caserver.pki.effect_report import SECRETS_HOLDER, SlowestSecret
 from caserver.pki.post_quantum.trial import REFUSALS, Trial, Verdict
 
 _WRITES_MAX = 8  # at once; lists and the Lease need connections, too
-# Threads that check pods. The silent pods of one namespace must not take them all.
-_LOOKS_MAX = 32
-_LOOKS_IN_NAMESPACE = 24
 # Seconds.
 _LISTED_WITHIN = 30.0  # after which the other namespaces go on without one that fails
 _GATHER = 0.1  # between two derivations of the reports
 _TICK = 1.0  # between two looks at the deadlines
 _CUT_OFF = 60.0  # without an answer of the servers, after which another signer may take over
-_T = TypeVar("_T")
 
 _log = structlog.get_logger("caserver.signer")
-
-
-class _FewWorkers:
-    """Runs only some functions at a time."""
-
-    def __init__(self, workers: Workers, most: int) -> None:
-        self._workers = workers
-        self._places = asyncio.Semaphore(most)
-
-    async def run(self, function: Callable[..., _T], *args: object) -> _T:
-        async with self._places:
-            return await self._workers.run(function, *args)
 
 
 class Tenure:
@@ -95,10 +78,9 @@ class Tenure:
         self.writers: dict[str, Writer] = {}  # by NAMESPACE/NAME
         self.has_answer = False  # of the servers; until then, the roots may be outdated
         writes = asyncio.Semaphore(_WRITES_MAX)
-        workers = _FewWorkers(dependencies.workers, _LOOKS_MAX)
         blocks = sorted(dependencies.settings.secrets, key=lambda block: block.service)  # as the feed orders leaves
         served = sorted({block.namespace for block in blocks})
-        lookers = {name: _FewWorkers(workers, _LOOKS_IN_NAMESPACE) for name in served}
+        lookers = workers_for_checks(dependencies, served)
         for block in blocks:
             on_change = partial(self._note, block.service)
             self.writers[block.title] = writer = Writer(dependencies, block, lease, writes, on_change)

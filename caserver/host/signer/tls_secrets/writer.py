@@ -91,10 +91,10 @@ class Writer:
     def see(self, stored: SecretObject | None) -> None:
         """Take the latest form of the Secret."""
         self._stored = stored
-        if stored and not self._versions and (mark := content.mark_of(stored, self._signer)):
-            self._adopt(stored, mark)
-        known = filter(None, (self.wanted, self.latest.given if self.latest else None))
-        self._is_edited |= stored is not None and not any(_contains(stored, given) for given in known)
+        if stored is not None and not (self.wanted and _contains(stored, self.wanted)):
+            if not self._versions and (mark := content.mark_of(stored, self._signer)):
+                self._adopt(stored, mark)
+            self._is_edited |= not (self.latest and _contains(stored, self.latest.given))
         self._compare()
 
     async def run(self, is_allowed: asyncio.Event) -> None:
