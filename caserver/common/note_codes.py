@@ -187,6 +187,7 @@ class NoteCode(StrEnum):
     # Pods.
     POD_CHAINS_NEED_DISTRUST = "PodChainsNeedDistrust", "root"
     PODS_KEEP_OLD_ROOTS = "PodsKeepOldRoots", "seconds"
+    SECRETS_LOAD_LATE = "SecretsLoadLate", "seconds"
     MORE_WORKLOADS = "MoreWorkloads", "count"
     RESTART_PODS = "RestartPods", "command workloads comment"
     PODS_RENEW_LATE = "PodsRenewLate", "waiting seconds overdue unserved"

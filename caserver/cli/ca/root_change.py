@@ -22,6 +22,7 @@ from caserver.cli.wording.references import command_name, translated
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
 from caserver.common.text import forms
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ _AFTERWARDS = (
     NoteCode.BACK_UP_AFTERWARDS,
     NoteCode.PARTNERS_DROP_ROOT,
     NoteCode.PODS_KEEP_OLD_ROOTS,
+    NoteCode.SECRETS_LOAD_LATE,
 )  # no reason to stop
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
 _NOW = Flag(
@@ -109,25 +111,27 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) 
     root = parsed.arguments[0]
     change = Change.parse(parsed, routes.PUT_CA_WITHDRAW, root=root)
     if not (change.is_plan or parsed.switch(_NOW.name)):
-        _warn_first(API(parsed, environ), root)
-        _shorten_chains(API(parsed, environ), root)
+        notes = _warn_first(API(parsed, environ), root)
+        delays = (int(note.value("seconds")) for note in notes if note.code is NoteCode.SECRETS_LOAD_LATE)
+        _shorten_chains(API(parsed, environ), root, max(delays, default=_SHORTEN_WAIT))
     return _run(parsed, environ, printer, change, "Root withdrawn!")
 
 
-def _warn_first(api: API, root: str) -> None:
+def _warn_first(api: API, root: str) -> list[Note]:
     plan = _prepare_withdrawal(api, root, "plan", Action("plan the withdrawal"))
     notes = notes_of(plan.get("Warnings"), plan.get("WarningCodes")) if plan else []
     if lines := [f"  {translated(note)}" for note in notes if note.code not in _AFTERWARDS]:
         head = f"The withdrawal begins in {_WARNING_WAIT} s; press Ctrl-C to keep the root. Warnings:"
         complain("\n".join([head, *lines]))
         pause(_WARNING_WAIT)
+    return notes
 
 
-def _shorten_chains(api: API, root: str) -> None:
+def _shorten_chains(api: API, root: str, seconds: int) -> None:
     plan = _prepare_withdrawal(api, root, "shorten", Action("shorten chains"))
     if plan and plan.get("Effect") == "store":
-        complain(f"Chains shortened. Waiting {_SHORTEN_WAIT} s until services have loaded them.")
-        pause(_SHORTEN_WAIT)
+        complain(f"Chains shortened. Waiting {seconds} s until services have loaded them.")
+        pause(seconds)
 
 
 def _prepare_withdrawal(api: API, root: str, step: str, action: Action) -> Plan | None:

@@ -148,6 +148,14 @@ def test_withdraw_waits_only_if_chains_were_shortened(capsys, status: int, body:
     assert [each.target for each in server.asked] == [f"{CA}/withdraw?{step}" for step in STEPS]
 
 
+def test_withdraw_waits_as_long_as_pods_need_for_their_secrets(capsys) -> None:
+    late = {"Warnings": ["pods are late"], "WarningCodes": [{"Code": "SecretsLoadLate", "Values": {"seconds": 1}}]}
+    with scripted_server() as server:
+        server.answers(json.dumps(PLAN | {"Effect": "store"} | late))
+        assert main(["connect", "ca", "withdraw", f"-http-addr={server.address}", "aa"], {}) == 0
+    assert capsys.readouterr().err == "Chains shortened. Waiting 1 s until services have loaded them.\n"
+
+
 @pytest.mark.slow
 def test_withdraw_names_holders_that_are_behind_before_it_acts() -> None:
     warnings = ["holders whose leaf proxies will reject: web on \x1b[2J", "after the withdrawal, run: a backup"]

@@ -16,6 +16,7 @@ from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
+from caserver.common.pod_times import SECRET_DELAY
 from caserver.common.text.fields import REDACTED, ROOT_ID_SHOWN, fold
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, RateLimited
@@ -71,6 +72,13 @@ _CHAINED = "Pods have chains that end at this root, so verifiers of whole chains
 RootRequest = DistrustRoot | ShortenChains | WithdrawRoot
 
 _log = structlog.get_logger("caserver.authority.former_roots")
+
+
+_SECRETS_LOAD_LATE = Note(
+    NoteCode.SECRETS_LOAD_LATE,
+    f"pods need up to {SECRET_DELAY} s to load each change of their Secrets; to follow them, run: caserver holders",
+    seconds=SECRET_DELAY,
+)
 
 
 def way_back(state: CAState, now: int) -> CARoot | None:
@@ -482,6 +490,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
     warnings += [*_reported(state, census, gone, now), *departure_warnings(state)]
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
     warnings += _chains_of_pods(state, census.pods, gone, now)
+    warnings += [_SECRETS_LOAD_LATE] if any(holding.holder.keeps_secrets for holding in census.holdings) else []
     if behind and any(each.distrusted_at is not None for each in state.roots if each.id in gone):
         warnings.append(
             Note(
