@@ -9,10 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 
 import structlog
 
-from caserver.client.client import Answer
 from caserver.client.probe import Probe
 from caserver.client.runtime import SYSTEM, Runtime
-from caserver.client.servers import Servers
 from caserver.common.awaiting import first
 from caserver.common.environment import Workers
 from caserver.common.net.tls_memory import narrow_all_connections
@@ -24,10 +22,10 @@ from caserver.common.telemetry.metrics import (
 from caserver.common.workers import DetachedWorkers
 from caserver.host.signer.api import Kubernetes, Transport
 from caserver.host.signer.https import HTTPS
-from caserver.host.signer.part import Dependencies
+from caserver.host.signer.part import Dependencies, signer_servers
 from caserver.host.signer.pod_certificates import PodCertificates
 from caserver.host.signer.settings import Settings
-from caserver.host.workload.access import check_tls, credentials_of, servers_of
+from caserver.host.workload.access import check_tls
 from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.pages import Pages, serve_pages
 
@@ -106,8 +104,7 @@ class Signer:
         workers: Workers,
         probe: Callable[[tuple[str, int]], Prober] = Probe,
     ) -> None:
-        access = settings.access
-        self._servers: Servers = servers_of(access, credentials_of(access, self._send_login, runtime), runtime=runtime)
+        self._servers = signer_servers(settings.access, runtime)
         dependencies = Dependencies(
             settings, Kubernetes(transport), self._servers, runtime.clock, runtime.entropy, workers
         )
@@ -143,6 +140,3 @@ class Signer:
         for duty in self._duties:
             yield from duty.readings()
         yield from (Reading(SIGNER_PROBLEM, bool(problem), {"part": name}) for name, problem in self.problems.items())
-
-    def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:
-        return self._servers.call(method, path, body=body, anonymous=True)

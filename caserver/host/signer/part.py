@@ -7,12 +7,14 @@ from dataclasses import dataclass
 
 import structlog
 
-from caserver.client.client import ClientError
+from caserver.client.client import Answer, ClientError
+from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.host.signer.api import Kubernetes, KubernetesError
 from caserver.host.signer.settings import Settings
+from caserver.host.workload.access import Access, credentials_of, servers_of
 
 _RETRY = (0.5, 5.0)  # seconds until the first and the last repetition of a failed round
 
@@ -33,6 +35,16 @@ class Dependencies:
     async def cluster(self) -> str:
         """Return the name under which the servers know the pods. A copy of a cluster differs by ``cluster_name``."""
         return f"{await self.kubernetes.uid()}.{self.settings.cluster_name}"
+
+
+def signer_servers(access: Access, runtime: Runtime) -> Servers:
+    """Return the servers, with credentials that log in through them."""
+
+    def send_login(method: str, path: str, *, body: bytes) -> Answer:
+        return servers.call(method, path, body=body, anonymous=True)
+
+    servers: Servers = servers_of(access, credentials_of(access, send_login, runtime), runtime=runtime)
+    return servers
 
 
 class Part:

@@ -52,13 +52,19 @@ def read_secret_blocks(top: Fields) -> tuple[SecretBlock, ...]:
         top.fault("secret", f"there are {count} Secrets", f"give one signer at most {SECRETS_MAX}")
         return ()
     found = list[SecretBlock]()
+    homes = dict[str, str]()  # the namespace of each service
     for title, fields in blocks(top, "secret", 'service = "NAME"'):
         named = _SECRET.fullmatch(title) if len(title.partition("/")[2]) <= _NAME_MAX else None
         if named is None:
             remedy = 'write it as "NAMESPACE/NAME", in lower case'
             top.faults.append(Fault(f"secret.{title}", "not the name of a Secret", remedy))
         namespace, name = named.groups() if named else ("", "")
-        found.append(SecretBlock(namespace, name, _service(fields), _checks(fields, namespace)))
+        service = _service(fields)
+        # They would share a key. And if one namespace left the settings, the other one would confirm changes for it.
+        if service and namespace and homes.setdefault(service, namespace) != namespace:
+            remedy = "give each namespace services of its own; `caserver services set -shared` lets them share a name"
+            fields.fault("service", f"{service} also has a Secret in the namespace {homes[service]}", remedy)
+        found.append(SecretBlock(namespace, name, service, _checks(fields, namespace)))
     return tuple(found)
 
 

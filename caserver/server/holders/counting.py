@@ -393,7 +393,9 @@ class _Count:
         return replace(holding, processes=left, reports=reports) if left else None
 
     def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
-        if holding.holder.keeps_secrets and holding.reports:
+        if holding.holder.keeps_secrets and any(
+            process.sighting.presence is not Presence.GONE for process in holding.processes
+        ):
             self._census.deleted_secrets.append(holding)
         if old is not None:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old

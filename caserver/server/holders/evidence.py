@@ -219,11 +219,11 @@ def _without_signer(census: Census) -> _Found:
     """
     if not census.deleted_secrets:
         return []
-    kept = {(holding.service, holding.holder.name) for holding in census.holdings}
+    kept = {(holding.service, report.reporter) for holding in census.holdings for report in holding.reports}
     return [
         (holding.holder, finding_of(holding, holding.processes[0], Reason.NO_SIGNER))
         for holding in census.deleted_secrets
-        if holding.processes and (holding.service, holding.holder.name) not in kept
+        if any((holding.service, report.reporter) not in kept for report in holding.reports)
     ]
 
 
@@ -399,6 +399,8 @@ class _Scale:
         if obstacle == Obstacle.RESTART_DUE:
             return self._is_in_time(lacking, report.due_at)
         delay = SECRET_DELAY if read_holder(report.holder).keeps_secrets else 0
+        if delay and not (report.roots and report.path):  # a new signer does not know the former version of a Secret
+            lacking = self._goal.step
         return obstacle in {"", Obstacle.LOADING, Obstacle.NO_LEAF} and self._is_in_time(lacking, delay=delay)
 
     def _of_lagging(self, holding: Holding, process: Process, report: Reported, lacking: RevocationStep) -> FullFinding:

@@ -21,11 +21,14 @@ _UNSEEN = (
 _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Obstacle.WRITE_FAILED: (
         "the signer cannot write the Secret",
-        f"check that its namespace exists and has the signer's Role, and that the signer has created it; {_LOG}",
+        (
+            f"check that its namespace exists and has the signer's Role, that the signer has created it, and that no other "
+            f"program changes it; {_LOG}"
+        ),
     ),
     Obstacle.NOT_LOADED: (
         "{pod} has not loaded the Secret",
-        "mount it without subPath, and let the program reload it; otherwise, for each change of the Secret, {restart}",
+        "mount it without subPath, and let the program reload it; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check",
     ),
     Obstacle.CHECK_FAILED: (
         "the signer cannot check {pod}",
@@ -47,8 +50,8 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
         "if the Secret still has it, delete the Secret, and stop its pods",
     ),
     Reason.PORT_CLOSED: (
-        "the Secret is written, but the port in check is closed at {pod}",
-        "correct the port in check, or the program",
+        "the Secret is written, but the Service or port in check does not exist, or is closed at {pod}",
+        "correct check, or the program",
     ),
     Reason.WRITTEN: _UNSEEN,
     Reason.DELIVERED: _UNSEEN,

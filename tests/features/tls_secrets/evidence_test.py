@@ -85,9 +85,9 @@ def test_a_revocation_does_not_wait_for_the_delay_if_all_pods_are_quick():
     ("check", "pods", "reason", "has_pod"),
     [
         ([], [SLOW], "Written", False),
-        ("web:443", [replace(SLOW, service="")], "Written", True),
-        ("web:444", [SLOW], "Written", True),
-        (["web:443", "other:443"], [QUICK], "Written", False),
+        ("web:443", [replace(SLOW, service="")], "PortClosed", False),
+        ("web:444", [SLOW], "PortClosed", False),
+        (["web:443", "other:443"], [QUICK], "PortClosed", False),
         ("web:443", [QUICK, replace(SLOW, service="")], "Written", True),
         ("web:443", [QUICK, replace(SLOW, asks_for_certificate=False)], "Written", True),
         ("web:443", [QUICK, replace(SLOW, is_open=False, is_ready=False)], "Written", True),
@@ -108,6 +108,17 @@ def test_without_evidence_each_step_waits_for_the_delay_and_is_not_verified(chec
         assert steps * 95 < seconds < 3 * 95 + 60
         assert named(result["Unverified"]) == [(f"secret {WEB}", reason, last.title * has_pod)]
         assert "Holder that is not verified" in world.told[-1]
+
+    play(story)
+
+
+def test_a_service_without_an_endpoint_is_not_verified():
+    def story(world):
+        (pod,) = world.begin(CHECKED, [QUICK], secret_delay="5s")
+        world.kubernetes.delete(pod)
+        world.wait(3)
+
+        assert named(world.holders()["Unverified"]) == [(f"secret {WEB}", "Written", "")]
 
     play(story)
 
@@ -235,9 +246,9 @@ def test_force_gives_kubelets_their_time_but_no_more():
 
 def test_two_secrets_of_one_service_share_its_leaf_and_the_slower_one_counts():
     def story(world):
-        other = "team/copy-tls"
-        secrets = CHECKED | {other: {"service": "web", "check": "web:443"}}
-        first, frozen = world.begin(secrets, [QUICK, Pod("team/web", other, "web", sync=None)])
+        other = "shop/copy-tls"
+        secrets = CHECKED | {other: {"service": "web", "check": "copy:443"}}
+        first, frozen = world.begin(secrets, [QUICK, Pod("shop/copy", other, "copy", sync=None)])
         assert first.loaded == frozen.loaded
 
         assert named(world.revoke(service="web")["Blockers"]) == [(f"secret {other}", "NotLoaded", frozen.title)]

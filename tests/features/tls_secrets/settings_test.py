@@ -60,6 +60,7 @@ def test_secrets_alone_need_no_pod_certificates(tmp_path, text, serves_pods):
             '"web" is not a Service of Kubernetes with a port',
         ),
         ('secret "shop/web" {\n service = "web"\n check = "web.shop.svc:443"\n}', 'write it as "web:8443"'),
+        (WEB + 'secret "team/web" { service = "web" }', "web also has a Secret in the namespace shop; give each"),
         (WEB + "secret_delay = 90", 'secret_delay: 90 has no unit; write "90s"'),
         (WEB + 'secret_delay = "2h"', "secret_delay: 2h"),
         (WEB + 'secret_delay = "0s"', "secret_delay: 0s is too short"),

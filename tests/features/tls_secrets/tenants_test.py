@@ -130,7 +130,9 @@ def test_slow_lists_of_many_namespaces_do_not_cost_the_lease():
     def story(world):
         for signer in world.signers:
             signer.link.call = with_16_places(signer.link.call)
-        world.begin({f"team-{number}/tls": SECRETS[WEB] for number in range(25)}, [])
+        world.begin(
+            {f"team-{number}/tls": {"service": f"web-{number}", "check": "web:443"} for number in range(25)}, []
+        )
 
         world.until(lambda: world.kubernetes.secret("team-0/tls"), 30)
 

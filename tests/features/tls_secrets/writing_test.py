@@ -136,13 +136,13 @@ def test_a_new_signer_repairs_a_damaged_secret(key):
 
 def test_an_edited_secret_gives_neither_a_withdrawn_root_nor_its_leaf_to_another_secret():
     def story(world):
-        copy = "team/copy-tls"
+        copy = "shop/copy-tls"
         world.begin({WEB: SECRETS[WEB], copy: {"service": "web"}}, [POD], secret_delay="5s")
         stolen = files(world)
         world.revoke(service="web")
         for signer in world.signers:
             signer.kill()
-        mark = '{"signer": "caserver", "secret": "team/copy-tls", "service": "web", "written_at": 1e12}'
+        mark = '{"signer": "caserver", "secret": "shop/copy-tls", "service": "web", "written_at": 1e12}'
         world.api.patch(key_of(copy), {"data": stolen, "metadata": {"annotations": {"caserver.internal/memory": mark}}})
         seen = []
         world.api.listeners.append(lambda key, _, after: key == key_of(WEB) and seen.append(after["data"]))
@@ -320,7 +320,7 @@ def test_the_secrets_keep_their_ca_if_the_servers_return_to_a_withdrawn_root(lea
         world.wait(60)
 
         assert files(world) == before
-        assert "which the CA has removed" in world.kubernetes.keeper.problem
+        assert any("which the CA has removed" in signer.problem for signer in world.signers if signer.signer)
 
     play(story)
 

@@ -38,6 +38,7 @@ class Consumer(Struct, frozen=True):
     created_at: float = 0.0  # epoch seconds of Kubernetes
     address: tuple[str, int] | None = None  # at which it can be checked
     is_ready: bool = False
+    lacks_port: bool = False  # the Service or the port of a check does not exist
 
 
 class _Pod(Struct, frozen=True):
@@ -82,14 +83,15 @@ class Namespace:
         return next((port for port in ports if check.port in (port.name, str(port.port))), None)
 
     def endpoints(self, check: ServicePort) -> list[Consumer]:
-        """Return the endpoints of a Service, whatever their state. A pod with two addresses counts once."""
+        """Return the endpoints of a Service, whatever their state; at least one. A pod with two addresses counts once."""
+        if (port := self.port_of(check)) is None:
+            return [Consumer(lacks_port=True)]
         self._index()
-        port = self.port_of(check)
         found = dict[object, Consumer]()
-        for family in _FAMILIES if port else ():
-            for consumer in self._addressed(check.name, family, port.name if port else ""):
+        for family in _FAMILIES:
+            for consumer in self._addressed(check.name, family, port.name):
                 found.setdefault(consumer.uid or consumer.address, consumer)
-        return [*found.values()]
+        return [*found.values()] or [Consumer()]
 
     def _addressed(self, service: str, family: str, port_name: str) -> Iterator[Consumer]:
         for part in self._of_service.get(service, ()):
@@ -131,9 +133,7 @@ def consumers_of(block: SecretBlock, namespaces: Mapping[str, Namespace]) -> lis
     """
     if not block.checks:
         return [Consumer()]
-    found = [
-        consumer for check in block.checks for consumer in namespaces[check.namespace].endpoints(check) or [Consumer()]
-    ]
+    found = [consumer for check in block.checks for consumer in namespaces[check.namespace].endpoints(check)]
     checked = {consumer.uid for consumer in found}
     return [*(pod for pod in namespaces[block.namespace].mounting(block.name) if pod.uid not in checked), *found]
 

@@ -87,7 +87,7 @@ class Checks:
         writer = self.writer
         place = SlowestSecret(writer.block.title)
         is_late = self._clock.monotonic() >= writer.differs_since + STALE_AFTER
-        if is_unreadable or (is_late and writer.part.problem):
+        if is_unreadable or writer.is_contested or (is_late and writer.part.problem):
             yield Use(place, (None,), (None,), Obstacle.WRITE_FAILED)
         elif writer.differs_since < inf:
             yield Use(place, obstacle=Obstacle.LOADING if is_late else None, is_pending=not is_late)
@@ -113,9 +113,6 @@ class Checks:
             files=(),
             former=self.writer.former,
         )
-        check.worked_at = frozenset(
-            {address}
-        )  # an earlier signer may have had a handshake, so no other protocol is excused
         with structlog.contextvars.bound_contextvars(secret=self.writer.block.title, pod=consumer.pod):
             return check, asyncio.create_task(Part(self._dependencies, "secrets", "check the pod").repeat(check.run))
 
@@ -131,7 +128,9 @@ class Checks:
         chain, roots = _content(latest.given if is_new else self.writer.due_version())
         check = self._check_of(consumer)
         if check is None or (is_new and check.is_first_look_due):
-            use = Use(place, (chain,), (roots,))
+            use = Use(place, (chain,), (roots,), port_closed=consumer.lacks_port)
+        elif check.has_other_protocol:  # no excuse, because an earlier signer may have had a handshake
+            use = Use(place, (None,), (None,), Obstacle.CHECK_FAILED)
         elif check.is_closed:  # that is usual while a pod starts or ends
             use = Use(place, (chain,), (roots,), port_closed=consumer.is_ready)
         else:

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
+from http import HTTPStatus
 
 import structlog
 
-from caserver.client.client import ClientError
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.leaf import Identities
+from caserver.client.model.answer import read_roots
+from caserver.client.model.clocks import Now
+from caserver.client.model.step import begin, check
 from caserver.common.awaiting import first
 from caserver.common.telemetry.metrics import SECRET_EXPIRY, SECRET_PROBLEM, Reading
 from caserver.host.signer.api import KubernetesError
-from caserver.host.signer.part import Dependencies, Part
+from caserver.host.signer.part import Dependencies, Part, signer_servers
 from caserver.host.signer.tls_secrets import lease
 from caserver.host.signer.tls_secrets.tenure import Tenure
 from caserver.host.workload.check import Prober
@@ -31,10 +37,17 @@ class Keeper:
         self._lease = lease.Lease(dependencies)
         self._tenure: Tenure | None = None
         self._has_asked = False  # the servers and Kubernetes have both answered
+        self._token_part = Part(dependencies, "secrets", "use the token")
+        self._has_token = False
+        self._servers = signer_servers(dependencies.settings.access, dependencies.servers.runtime)
+        self._servers.check = self._check
 
     async def run(self) -> None:
         """Work until cancelled."""
-        await self._part.repeat(self._round)
+        try:
+            await first(self._part.repeat(self._round), self._token_part.repeat(self._try_token))
+        finally:
+            self._servers.close()
 
     async def leave(self) -> None:
         """Release the Lease."""
@@ -42,14 +55,15 @@ class Keeper:
 
     def is_ready(self) -> bool:
         """Return whether this signer keeps the Secrets, or could take over. One Secret that fails must not stop a rollout."""
-        return self._tenure.has_answer if self._tenure else self._has_asked and not self._part.problem
+        can_work = self._tenure.has_answer if self._tenure else self._has_asked and not self._part.problem
+        return can_work and self._has_token
 
     @property
     def problems(self) -> dict[str, str]:
         """The problem of the election, or of the first Secret that has one."""
         tenure = self._tenure
         of_secrets = (tenure.problem(writer.block) for writer in tenure.writers.values()) if tenure else ()
-        return {self._part.name: self._part.problem or next(filter(None, of_secrets), "")}
+        return {self._part.name: self._part.problem or self._token_part.problem or next(filter(None, of_secrets), "")}
 
     def readings(self) -> Iterator[Reading]:
         """Yield the metrics."""
@@ -63,7 +77,7 @@ class Keeper:
 
     async def _round(self) -> None:
         dependencies = self._dependencies
-        await self._require_level()
+        await self._ask_servers()
         cluster = await dependencies.kubernetes.uid(dependencies.settings.endpoint.namespace)
         while not await self._take_lease():
             self._works()
@@ -80,18 +94,37 @@ class Keeper:
     async def _take_lease(self) -> bool:
         if not await self._lease.is_free():
             return False
-        await self._require_level()
+        await self._ask_servers()
         return await self._lease.take()
 
     def _works(self) -> None:
         self._has_asked = True
         self._part.works()
 
-    async def _require_level(self) -> None:
-        """Raise ClientError unless the servers answer, and know Secrets. A signer without them must not take the Lease."""
-        dependencies = self._dependencies
-        level = (await dependencies.workers.run(dependencies.servers.roots)).headers.get("X-Caserver-Level", "")
+    async def _ask_servers(self) -> None:
+        """Raise ClientError unless a server has usable roots. Otherwise this signer must not take the Lease."""
+        await self._dependencies.workers.run(self._servers.roots)
+
+    def _check(self, answer: Answer) -> None:
+        """Raise ClientError for a server that cannot serve the Secrets. Any thread calls it."""
+        level = answer.headers.get("X-Caserver-Level", "")
         if not level.isdecimal() or int(level) < SECRETS_LEVEL:
-            raise ClientError(
-                f"Secrets need cluster level {SECRETS_LEVEL}", "upgrade the servers; see `caserver help upgrading`"
-            )
+            remedy = "upgrade the servers; see `caserver help upgrading`"
+            raise ClientError(f"Secrets need cluster level {SECRETS_LEVEL}", remedy)
+        clock = self._dependencies.clock
+        now = Now(clock.monotonic(), clock.now().timestamp())
+        known = begin((), Identities(trust=self._lease.trust), now, wanted=self._dependencies.settings.trust_domain)
+        check(known, read_roots(answer), now)
+
+    async def _try_token(self) -> None:
+        """Find out once whether the servers know the token, so that a rollout stops at a wrong one."""
+        workers = self._dependencies.workers
+        try:
+            if await workers.run(self._servers.log_in):
+                await workers.run(self._servers.call, "GET", "/v1/acl/token/self")
+        except UnexpectedResponse as exc:
+            if exc.status != HTTPStatus.UNAUTHORIZED:  # ACLs are off
+                raise
+        self._has_token = True
+        self._token_part.works()
+        await asyncio.Event().wait()

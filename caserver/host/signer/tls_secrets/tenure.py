@@ -16,7 +16,6 @@ import structlog
 from msgspec import Raw
 from msgspec.structs import replace
 
-from caserver.client.client import Answer
 from caserver.client.effect import Effect, History, is_failure
 from caserver.client.feed import Feed
 from caserver.client.leaf import Identities
@@ -24,11 +23,10 @@ from caserver.client.model.answer import fingerprint
 from caserver.client.model.leaves import stored_stamp
 from caserver.client.model.stored import Files, recalled
 from caserver.client.reports import Reporter
-from caserver.client.servers import Servers
 from caserver.common.awaiting import first, wait_at_most
 from caserver.common.text.quoting import first_few
 from caserver.host.signer.api import decoded
-from caserver.host.signer.part import Dependencies
+from caserver.host.signer.part import Dependencies, signer_servers
 from caserver.host.signer.secret_blocks import SecretBlock, ServicePort
 from caserver.host.signer.tls_secrets.consumers import Namespace, consumers_of
 from caserver.host.signer.tls_secrets.content import LABEL, mark_of
@@ -38,7 +36,6 @@ from caserver.host.signer.tls_secrets.looks import workers_for_checks
 from caserver.host.signer.tls_secrets.mirror import Mirror, Resource
 from caserver.host.signer.tls_secrets.objects import SecretObject
 from caserver.host.signer.tls_secrets.writer import Writer
-from caserver.host.workload.access import credentials_of, servers_of
 from caserver.host.workload.check import Prober
 from caserver.host.workload.given import Given
 from caserver.pki.effect_report import SECRETS_HOLDER, SlowestSecret
@@ -164,14 +161,8 @@ class Tenure:
 
     def _start_feed(self) -> tuple[Feed, Reporter]:
         settings = self._dependencies.settings
-        runtime = self._dependencies.servers.runtime
         holder = SECRETS_HOLDER + settings.cluster_name
-
-        def send_login(method: str, path: str, *, body: bytes) -> Answer:
-            return servers.call(method, path, body=body, anonymous=True)
-
-        credentials = credentials_of(settings.access, send_login, runtime)
-        servers: Servers = servers_of(settings.access, credentials, runtime=runtime)
+        servers = signer_servers(settings.access, self._dependencies.servers.runtime)
         reporter = Reporter(servers, self._reporter, holder=holder, judge=self._verdict, may_report=self._lease.is_held)
         self._feed = Feed(
             servers,
@@ -271,7 +262,7 @@ class Tenure:
 def _next_identity(writer: Writer, identities: Identities) -> Given | None:
     """Return the next identity of a Secret; None if there is no new one.
 
-    Without a new leaf, a Secret still needs the new roots. It then keeps its own leaf: the feed may have a forged one from
+    Without a new leaf, a Secret still needs the new roots. It then keeps its own leaf: the feed may have an outdated one from
     another Secret of the service.
     """
     bundle = identities.bundle

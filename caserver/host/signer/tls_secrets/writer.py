@@ -33,6 +33,7 @@ class Version(Struct, frozen=True):
     given: Given
     written_at: float  # epoch seconds of Kubernetes
     due_at: float  # monotonic; by then, running pods should have it
+    repairs: int = 0  # in a row, each before the former one was due
 
 
 class Writer:
@@ -71,6 +72,11 @@ class Writer:
         """The last identity that the signer has written, or has found in the Secret at its start."""
         return self._versions[-1] if self._versions else None
 
+    @property
+    def is_contested(self) -> bool:
+        """Whether another program keeps changing the Secret, so that its delay never ends."""
+        return self.latest is not None and self.latest.repairs > 1 and self.latest.due_at > self._clock.monotonic()
+
     def due_version(self) -> Given | None:
         """Return the identity that each running pod should have by now; None if that is unknown."""
         now = self._clock.monotonic()
@@ -95,6 +101,7 @@ class Writer:
             if not self._versions and (mark := content.mark_of(stored, self._signer)):
                 self._adopt(stored, mark)
             self._is_edited |= not (self.latest and _contains(stored, self.latest.given))
+        self._is_edited |= stored is None and self.next_due_at() < inf  # kubelets cannot fetch the latest version
         self._compare()
 
     async def run(self, is_allowed: asyncio.Event) -> None:
@@ -112,8 +119,10 @@ class Writer:
         now = self._clock.monotonic()
         left = written_at + self._dependencies.settings.secret_delay - self._dependencies.kubernetes.transport.time()
         over = [version for version in self._versions if version.due_at <= now]
-        kept = [] if self._is_edited else [*over[-1:], *self._versions[len(over) :]]
-        self._versions = [*kept, Version(given, written_at, now + left)]
+        pending = self._versions[len(over) :]
+        repairs = pending[-1].repairs + 1 if self._is_edited and pending else 0
+        kept = [] if self._is_edited else [*over[-1:], *pending]
+        self._versions = [*kept, Version(given, written_at, now + left, repairs)]
         self._is_edited = False
 
     def _compare(self) -> None:

@@ -200,7 +200,9 @@ class _Probe:
             return Handshake(chain)
         names = b"".join(root.parsed.subject.public_bytes() for root in pod.loaded.roots)
         is_refused = waits and by_search(from_pem(chain_pem), pod.loaded.roots, world.loop.wall)
-        return Handshake(chain, b"\x0d" + names, ssl.SSLError("TLSV1_ALERT_UNKNOWN_CA") if is_refused else None)
+        refusal = ssl.SSLError()
+        refusal.reason = "TLSV1_ALERT_UNKNOWN_CA"
+        return Handshake(chain, b"\x0d" + names, refusal if is_refused else None)
 
 
 class SignerPod:
