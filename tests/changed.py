@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 
 _CLUSTERS = "sim/*_test.py"
 _MESH = "sim/mesh/*_test.py"
-_PODS = "sim/mesh/pods features/pods features/tls_secrets cluster/signer*"
+_PODS = "sim/mesh/pods sim/mesh/tls_secrets features/pods features/tls_secrets cluster/signer*"
 _PARTNERS = "sim/mesh/partners features/federation features/jwt e2e/federation* e2e/jwt* */partner_*"
 _REVOCATION = f"{_MESH} features/revocation features/holders cluster/holders* e2e/revocation* fault/drill*"
 _VAULT = "contract/server/providers */vault_*"
@@ -102,6 +102,7 @@ TESTS = {
     "README.md": "cluster/tutorial*",
     "caserver/docs/runbooks/* deploy/monitoring/*": "fault/drill* contract/project/monitoring*",
     "deploy/ansible/* caserver/docs/guides/ansible.md caserver/cli/access/invite.py caserver/cli/apply/*": "e2e/ansible*",
+    "deploy/helm/*": "cluster/chart*",
     "deploy/examples/*": "e2e/production* e2e/examples* e2e/partner_examples*",
     "deploy/* configs/* scripts/*": "contract/project",
     "tests/conftest.py": "*",

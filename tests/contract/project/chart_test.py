@@ -246,7 +246,8 @@ def test_the_values_of_the_manual_give_settings_that_the_signer_takes(tmp_path):
 
 
 def test_every_command_of_the_manual_exists():
-    commands = [shlex.split(step)[1:] for link in PAGES for step in steps(link) if step.startswith("caserver ")]
+    typed = [part.strip() for link in PAGES for step in steps(link) for part in step.split("&&")]
+    commands = [shlex.split(part)[1:] for part in typed if part.startswith("caserver ")]
 
     assert len(commands) > 5
     assert [words for words in commands if main([*words, "-h"], {}) != 0] == []
