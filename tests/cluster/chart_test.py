@@ -113,7 +113,7 @@ def test_servers_join_for_ever_once_one_of_them_was_ready(api):
     release.helm("rollback", "caserver", "1", "--no-hooks")  # the Job needs a kubelet
     release.helm("uninstall", "caserver")
     assert (release.has(marker), release.has("secrets/caserver-cluster")) == (True, True)
-    assert not release.has("configmaps/caserver-servers")
+    assert not release.has("services/caserver")
 
 
 def test_fewer_servers_are_refused_while_a_further_one_has_a_volume(api):

@@ -67,7 +67,7 @@ def keys(node: Node) -> dict[str, str]:
 
 def require_same_keys(node: Node, before: dict[str, str], change: str) -> None:
     """Require that a change has replaced neither the root nor a key."""
-    changed = [name for name, value in keys(node).items() if before.get(name) != value]
+    changed = sorted({name for name, _ in keys(node).items() ^ before.items()})
     require(not changed, f"{change} has replaced {changed}")
     node.say(f"{change} has kept the root and {len(before) - 1} keys")
 
@@ -141,8 +141,12 @@ def _move_signer_out(node: Node) -> None:
         ],
     )
     servers.await_rollouts(node, "caserver-signer")
-    node.run("kubectl -n caserver-signer delete secret caserver-signer; kubectl -n alone delete secret alone-tls")
-    wait("the deleted Secret returns", lambda: node.run("kubectl -n alone get secret alone-tls"))
+    leaf = "kubectl -n alone get secret alone-tls -o jsonpath='{.data.tls\\.crt}'"
+    former = node.run(leaf)
+    node.run(
+        "kubectl -n caserver-signer delete secret caserver-signer; caserver services set web -dns=web.alone.svc -dns=web.shop.svc"
+    )
+    wait("the login gets a new leaf", lambda: node.run(leaf) != former)
     node.say("the signer alone keeps its Secret, with a token and with a login")
 
 

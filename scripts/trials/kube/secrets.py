@@ -121,9 +121,8 @@ def _kill_active_signer(node: Node) -> None:
 
     def is_taken_over() -> bool:
         lease = _lease(node)
-        return bool(lease.get("holderIdentity")) and datetime.fromisoformat(lease["renewTime"]) > killed
+        return lease.get("holderIdentity") not in (None, "", former)
 
-    time.sleep(1)  # a renewal that was on its way has an earlier time
     wait("a signer holds the Lease again", is_taken_over, 60)
     seconds = (datetime.now().astimezone() - killed).total_seconds()
     node.say(f"killed the signer {former}; {_lease(node)['holderIdentity']} holds the Lease after {seconds:.0f} s")

@@ -42,7 +42,11 @@ EVERYTHING = {
 
 
 def settings_text(objects: dict[Any, Any], program: str) -> str:
-    return objects["ConfigMap", "caserver", f"caserver-{program}"]["data"][f"{program}.json"]
+    if program == "signer":
+        return objects["ConfigMap", "caserver", "caserver-signer"]["data"]["signer.json"]
+    pod = pod_of(objects, "StatefulSet")
+    (item,) = pod["spec"]["volumes"][0]["downwardAPI"]["items"]  # so a former pod keeps its former settings
+    return pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
 
 
 def signer_settings(objects: dict[Any, Any], directory: Path) -> Any:
@@ -63,6 +67,8 @@ def without_differences(manifest: dict[str, Any]) -> dict[str, Any]:
     manifest["metadata"].pop("namespace", None)
     if pod := manifest.get("spec", {}).get("template"):
         pod["metadata"].pop("annotations", None)
+        if manifest["kind"] == "StatefulSet":
+            pod["spec"]["volumes"][0] = pod["spec"]["volumes"][0]["name"]  # the source of the settings
         (container,) = pod["spec"]["containers"]
         container["image"] = container["image"].removesuffix(f":{release()}")
         container.pop("imagePullPolicy", None)
@@ -100,7 +106,9 @@ def test_image_storage_and_scheduling_reach_the_pods():
 
     for kind in ("StatefulSet", "Deployment", "Job"):
         pod = pod_of(objects, kind)["spec"]
-        assert pod.items() >= (PLACEMENT | {"imagePullSecrets": [{"name": "registry"}]}).items()
+        wanted = PLACEMENT | {"imagePullSecrets": [{"name": "registry"}]}
+        wanted |= {"affinity": None} if kind == "Job" else {}  # it must fit beside a server
+        assert {name: pod.get(name) for name in wanted} == wanted
         assert pod["containers"][0]["image"] == "registry.example.com:5000/caserver:1.10"
     (claim,) = objects["StatefulSet", "caserver", "caserver"]["spec"]["volumeClaimTemplates"]
     assert (claim["spec"]["storageClassName"], claim["spec"]["resources"]["requests"]["storage"]) == ("fast", "2Gi")
@@ -224,6 +232,8 @@ def test_two_thousand_secrets_fit_the_config_map_and_a_thousand_the_memory(tmp_p
         ({"signer": {"secrets": {"shop/web-tls": {"service": "web", "check": ["web"]}}}}, "'web' does not match"),
         ({"signer": {"secrets": {"shop/web-tls": {"service": "web", "check": ["web:65536"]}}}}, "does not match"),
         ({"signer": {"secrets": {"caserver/web-tls": {"service": "web"}}}}, "in the namespace of the cluster secret"),
+        ({"signer": {"secrets": {"kube-system/web-tls": {"service": "web"}}}}, "the tokens of all controllers"),
+        ({"signer": {"secrets": WEB | {"team/web-tls": {"service": "web"}}}}, "a Secret in the namespace shop"),
         ({"signer": {"settings": {"secret_delay": 120}}}, "/signer/settings/secret_delay"),
         ({"signer": {"podCertificates": {"services": {"web": {"accounts": ["web"]}}}}}, "'web' does not match"),
         ({"signer": ALONE["signer"]}, "the chart would start its own"),

@@ -1,5 +1,6 @@
 {{- if .Values.servers.enabled }}
-{{- if dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace "caserver") }}
+{{- $isReady := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace "caserver") }}
+{{- if and $isReady (not (lookup "v1" "ConfigMap" .Release.Namespace "caserver-initialized")) }}
 # The CA exists, so a server with an empty volume must join the others, and never begin a new CA.
 # A hook belongs to no revision: neither a rollback nor an uninstall removes this ConfigMap.
 apiVersion: v1
@@ -28,7 +29,9 @@ spec:
   ttlSecondsAfterFinished: 3600
   template:
     spec:
-      {{- include "caserver.placement" (list . .Values.servers) | indent 6 }}
+      {{- /* With the anti-affinity of the servers, the Job would find no node beside them. */}}
+      {{- $placement := set (deepCopy .Values.servers) "affinity" (pick .Values.servers.affinity "nodeAffinity") }}
+      {{- include "caserver.placement" (list . $placement) | indent 6 }}
       restartPolicy: Never
       automountServiceAccountToken: false
       securityContext:

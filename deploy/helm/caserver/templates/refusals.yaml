@@ -20,8 +20,17 @@
 {{- end }}
 
 {{- $seen := dict }}
-{{- range $secret, $_ := .Values.signer.secrets }}
+{{- $homes := dict }}
+{{- range $secret, $block := .Values.signer.secrets }}
 {{- $served := dir $secret }}
+{{- $home := get $homes $block.service | default $served }}
+{{- $_ := set $homes $block.service $home }}
+{{- if ne $home $served }}
+{{- fail (printf "signer.secrets: the service of %s also has a Secret in the namespace %s; give each namespace services of its own" $secret $home) }}
+{{- end }}
+{{- if eq $served "kube-system" }}
+{{- fail (printf "signer.secrets: %s is in kube-system, where the signer could get the tokens of all controllers; use another namespace" $secret) }}
+{{- end }}
 {{- if not (hasKey $seen $served) }}
 {{- $_ := set $seen $served true }}
 {{- if or (and $.Values.servers.enabled (eq $served $namespace)) (lookup "v1" "Secret" $served "caserver-cluster") }}

@@ -1,13 +1,4 @@
 {{- if .Values.servers.enabled }}
-{{- $settings := include "caserver.serverSettings" . }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: caserver-servers
-  namespace: {{ .Release.Namespace | toJson }}
-data:
-  servers.json: {{ toJson $settings }}
----
 # Kubernetes keeps the volumes when this object is deleted.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -31,7 +22,8 @@ spec:
       labels:
         app: caserver
       annotations:
-        checksum/settings: {{ sha256sum $settings | toJson }}
+        # With a ConfigMap, a wrong setting would also stop each former server that restarts.
+        caserver.internal/settings: {{ include "caserver.serverSettings" . | toJson }}
     spec:
       {{- include "caserver.placement" (list . .Values.servers) | indent 6 }}
       automountServiceAccountToken: false
@@ -91,8 +83,11 @@ spec:
               mountPath: /etc/caserver/cluster
       volumes:
         - name: config
-          configMap:
-            name: caserver-servers
+          downwardAPI:
+            items:
+              - path: servers.json
+                fieldRef:
+                  fieldPath: metadata.annotations['caserver.internal/settings']
         - name: cluster
           secret:
             secretName: caserver-cluster
