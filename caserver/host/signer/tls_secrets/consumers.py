@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping
+from math import inf
 
 import msgspec
 from msgspec import Struct
@@ -36,6 +37,7 @@ class Consumer(Struct, frozen=True):
     uid: str = ""
     workload: str = ""
     created_at: float = 0.0  # epoch seconds of Kubernetes
+    copied_at: float = inf  # the same; it keeps the Secret of that time until its restart
     address: tuple[str, int] | None = None  # at which it can be checked
     is_ready: bool = False
     lacks_port: bool = False  # the Service or the port of a check does not exist
@@ -43,7 +45,7 @@ class Consumer(Struct, frozen=True):
 
 class _Pod(Struct, frozen=True):
     consumer: Consumer
-    secrets: frozenset[str]
+    secrets: Mapping[str, float]
 
 
 class _Slice(Struct, frozen=True):
@@ -121,8 +123,8 @@ class Namespace:
         for part in self._slices.objects.values():
             self._of_service[part.service].append(part)
         for pod in self._pods.objects.values():
-            for secret in pod.secrets:
-                self._of_secret[secret].append(pod.consumer)
+            for secret, copied_at in pod.secrets.items():
+                self._of_secret[secret].append(replace(pod.consumer, copied_at=copied_at))
         self._is_indexed = True
 
 

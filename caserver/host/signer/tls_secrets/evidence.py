@@ -27,6 +27,7 @@ from caserver.host.workload.settings import Workload
 from caserver.pki.effect_report import Obstacle, SlowestSecret
 from caserver.pki.post_quantum.trial import Trial, Verdict
 
+_PRECISION = 1.0  # seconds; of the times of Kubernetes
 _ARRIVAL = 5.0  # seconds after a write from which a new pod starts with that version
 
 _Key = tuple[str, tuple[str, int]]  # UID and address; a later pod may get the same address
@@ -124,6 +125,8 @@ class Checks:
         place = SlowestSecret(self.writer.block.title, consumer.pod or None, consumer.workload or None)
         if (latest := self.writer.latest) is None:
             return Use(place, (None,), (None,))
+        if consumer.copied_at + _PRECISION < latest.sent_at:
+            return Use(place, (None,), (None,), Obstacle.NOT_LOADED)
         is_new = consumer.created_at >= latest.written_at + _ARRIVAL
         chain, roots = _content(latest.given if is_new else self.writer.due_version())
         check = self._check_of(consumer)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime
+from math import inf
 
 from msgspec import field
 
@@ -82,6 +84,7 @@ class _Reference(Shape, frozen=True):
 class _Source(Shape, frozen=True):
     """A volume, a part of a projected volume, or a variable. Each has one of these members at most."""
 
+    name: str = ""
     secret: _Reference | None = None
     secret_ref: _Reference | None = None
     secret_key_ref: _Reference | None = None
@@ -96,7 +99,15 @@ class _Source(Shape, frozen=True):
             yield from inner.secrets()
 
 
+class _Mount(Shape, frozen=True):
+    name: str
+    sub_path: str = ""
+    sub_path_expr: str = ""
+
+
 class _Container(Shape, frozen=True):
+    name: str = ""
+    volume_mounts: tuple[_Mount, ...] = ()
     env: tuple[_Source, ...] = ()
     env_from: tuple[_Source, ...] = ()
 
@@ -107,14 +118,47 @@ class _PodSpec(Shape, frozen=True):
     init_containers: tuple[_Container, ...] = ()
 
 
+class _Running(Shape, frozen=True):
+    started_at: datetime | None = None
+
+
+class _State(Shape, frozen=True):
+    running: _Running = _Running()
+
+
+class _ContainerStatus(Shape, frozen=True):
+    name: str = ""
+    state: _State = _State()
+
+
+class _PodStatus(Shape, frozen=True):
+    container_statuses: tuple[_ContainerStatus, ...] = ()
+    init_container_statuses: tuple[_ContainerStatus, ...] = ()
+
+
 class PodWithSecrets(Owned, frozen=True):
     """A pod."""
 
     spec: _PodSpec
+    status: _PodStatus = _PodStatus()
 
     @property
-    def secrets(self) -> frozenset[str]:
-        """The names of the Secrets in its volumes and variables."""
-        containers = *self.spec.containers, *self.spec.init_containers
-        variables = (variable for container in containers for variable in (*container.env, *container.env_from))
-        return frozenset(name for source in (*self.spec.volumes, *variables) for name in source.secrets())
+    def secrets(self) -> dict[str, float]:
+        """The Secrets in its volumes and variables, each with the epoch seconds at which a running container has copied it.
+
+        Kubernetes never updates a variable, or a file with subPath. Without such a copy, the time is infinite.
+        """
+        found = {name: inf for volume in self.spec.volumes for name in volume.secrets()}
+        statuses = *self.status.container_statuses, *self.status.init_container_statuses
+        started = {status.name: status.state.running.started_at for status in statuses}
+        for container in (*self.spec.containers, *self.spec.init_containers):
+            at = started.get(container.name)
+            for name in self._copied_by(container):
+                found[name] = min(found.get(name, inf), at.timestamp() if at else inf)
+        return found
+
+    def _copied_by(self, container: _Container) -> Iterator[str]:
+        parts = {mount.name for mount in container.volume_mounts if mount.sub_path or mount.sub_path_expr}
+        volumes = (volume for volume in self.spec.volumes if volume.name in parts)
+        for source in (*volumes, *container.env, *container.env_from):
+            yield from source.secrets()

@@ -31,7 +31,8 @@ class Version(Struct, frozen=True):
     """An identity that the Secret has had."""
 
     given: Given
-    written_at: float  # epoch seconds of Kubernetes
+    sent_at: float  # epoch seconds of Kubernetes; before the write
+    written_at: float  # the same; after the write, unless another signer has made it
     due_at: float  # monotonic; by then, running pods should have it
     repairs: int = 0  # in a row, each before the former one was due
 
@@ -120,9 +121,11 @@ class Writer:
         left = written_at + self._dependencies.settings.secret_delay - self._dependencies.kubernetes.transport.time()
         over = [version for version in self._versions if version.due_at <= now]
         pending = self._versions[len(over) :]
+        mark = self._stored and content.mark_of(self._stored, self._signer)
+        sent_at = min(mark.written_at, written_at) if mark else written_at
         repairs = pending[-1].repairs + 1 if self._is_edited and pending else 0
         kept = [] if self._is_edited else [*over[-1:], *pending]
-        self._versions = [*kept, Version(given, written_at, now + left, repairs)]
+        self._versions = [*kept, Version(given, sent_at, written_at, now + left, repairs)]
         self._is_edited = False
 
     def _compare(self) -> None:

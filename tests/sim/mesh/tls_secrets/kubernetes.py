@@ -21,7 +21,7 @@ from tests.sim.mesh.host import Held
 from tests.sim.mesh.network import Uplink
 from tests.sim.mesh.threads import Condition, Lock, Workers, block, in_thread
 from tests.sim.mesh.verifiers import by_search, from_pem
-from tests.testkit.doubles.kubernetes import Document, Link
+from tests.testkit.doubles.kubernetes import Document, Link, stamp
 from tests.testkit.doubles.kubernetes_objects import ObjectStore
 
 if TYPE_CHECKING:
@@ -117,7 +117,9 @@ class Kubernetes:
         namespace, _, secret = pod.secret.partition("/")
         volumes = [{"name": "tls", "secret": {"secretName": secret}}] if namespace == pod.key[1] else []
         metadata = {"ownerReferences": [owner], "labels": {"pod-template-hash": "5d8f"}}
-        self.api.put(pod.key, {"metadata": metadata, "spec": {"volumes": volumes}})
+        mount = {"name": "tls", "mountPath": "/tls"} | ({} if pod.sync else {"subPath": "tls.crt"})
+        spec = {"volumes": volumes, "containers": [{"volumeMounts": [mount]}]}
+        self.api.put(pod.key, {"metadata": metadata, "spec": spec})
         self.pods.append(pod)
         self.publish(pod)
         self._visit(pod)
@@ -175,6 +177,8 @@ class Kubernetes:
             self._world.note(f"{pod.title} loads {pod.loaded}")
         pod.visit_at = self._world.loop.lived + self._chance.uniform(*pod.sync) if pod.sync else float("inf")
         if is_start:
+            running = {"state": {"running": {"startedAt": stamp(self._world.loop.wall)}}}
+            self.api.patch(pod.key, {"status": {"containerStatuses": [running]}})
             self.publish(pod)
 
 
