@@ -23,7 +23,8 @@ skip            one revocation may go on without a process   in the state, until
 
 **Which source wins.**
 
-1. A deleted host or token is no holder, whatever else is known (``deleted``).
+1. A deleted host or token is no holder, whatever else is known (``deleted``). Only a Secret stays one, until its signer
+   reports with another token.
 2. A report wins over a receipt, because a leaf that was sent is not yet in use. A receipt wins over the ledger.
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
 4. A call wins over an earlier dismissal, skip or shutdown (``excusals``), also if only the state shows that call.

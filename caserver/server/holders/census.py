@@ -42,7 +42,6 @@ class Census(Doubts):
     holdings: list[Holding] = field(default_factory=list)  # without those that are deleted or gone
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> its leaf under a former root
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
-    deleted_secrets: list[Holding] = field(default_factory=list)  # their signer's token is deleted
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
     deleted_accounts: dict[str, set[Holder]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves

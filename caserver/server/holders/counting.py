@@ -370,12 +370,27 @@ class _Count:
         deleted = DeletedCallers(self._state)
         for done, key in enumerate(self._latest | self._recorded | self._reports | self._stranded, 1):
             for holding in self._holdings(key):
-                if deleted.got(holding.leaf) or (not holding.reports and lacks_service(self._state, *key)):
+                is_deleted = deleted.got(holding.leaf) and not self._awaits_signer(holding)
+                if is_deleted or (not holding.reports and lacks_service(self._state, *key)):
                     self._note_deleted(holding, self._old_leaf(holding))
                 elif (present := self._without_gone(holding)) is not None:
                     self._note_holder(present, self._old_leaf(present))
             if done % AT_ONCE == 0:
                 yield
+
+    def _awaits_signer(self, holding: Holding) -> bool:
+        """Return whether a Secret has not been reported with a later token.
+
+        Its pods outlast the token of their signer. If that ended the holder, a revocation of the token would cut all of them off.
+        """
+        reports = holding.reports if holding.holder.keeps_secrets else ()
+        return any(self._last_of_signers[report.service, report.reporter] <= report.at for report in reports)
+
+    @cached_property
+    def _last_of_signers(self) -> dict[tuple[str, str], float]:
+        """The time of the latest report on a Secret, by service and reporter."""
+        found = (report for (_, holder), own in self._reports.items() if holder.keeps_secrets for report in own)
+        return {(report.service, report.reporter): report.at for report in sorted(found, key=attrgetter("at"))}
 
     def _without_gone(self, holding: Holding) -> Holding | None:
         """Count the processes that are gone, and return the holder without them; None if no process is left."""
@@ -393,10 +408,6 @@ class _Count:
         return replace(holding, processes=left, reports=reports) if left else None
 
     def _note_deleted(self, holding: Holding, old: LeafBatch | None) -> None:
-        if holding.holder.keeps_secrets and any(
-            process.sighting.presence is not Presence.GONE for process in holding.processes
-        ):
-            self._census.deleted_secrets.append(holding)
         if old is not None:
             self._census.deleted.setdefault(holding.service, {})[holding.name] = old
         if old is not None or holding.reports or holding.leaf.not_after > self._now:

@@ -212,21 +212,6 @@ def _of_partner(
     return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0, partner=domain)
 
 
-def _without_signer(census: Census) -> _Found:
-    """Return the Secrets of deleted tokens that no other signer has taken over.
-
-    Their pods run on. But the token may be stolen, and its Secrets made up, so no change waits for them.
-    """
-    if not census.deleted_secrets:
-        return []
-    kept = {(holding.service, report.reporter) for holding in census.holdings for report in holding.reports}
-    return [
-        (holding.holder, finding_of(holding, holding.processes[0], Reason.NO_SIGNER))
-        for holding in census.deleted_secrets
-        if any((holding.service, report.reporter) not in kept for report in holding.reports)
-    ]
-
-
 class _Scale:
     """Judges one holder after the other, and counts them."""
 
@@ -246,7 +231,6 @@ class _Scale:
         self._unverified: _Found = [
             (UNKNOWN, finding_of(holding, holding.processes[0], Reason.NO_REPORTS)) for holding in census.nameless
         ]
-        self._unverified += _without_signer(census)
         self._cut_off: _Found = []
         self._blockers: _Found = []
         self._away: _Found = []

@@ -33,7 +33,6 @@ class Reason(StrEnum):
     WRITTEN = "Written"
     OLDER_AGENT = "OlderAgent"
     NO_REPORTS = "NoReports"
-    NO_SIGNER = "NoSigner"
 
 
 _LOG = "the log of its agent has the error"
@@ -134,10 +133,6 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.WRITTEN: ("its files are written, but nothing has reloaded the program", f"restart the program, or {_LOOK}"),
     Reason.OLDER_AGENT: ("its agent does not say whether it has seen the program", f"upgrade the agent, or {_LOOK}"),
     Reason.NO_REPORTS: ("it cannot report which roots it uses", _LOOK),
-    Reason.NO_SIGNER: (
-        "the token of its signer is deleted, so it gets no new leaf",
-        "give the signer a new token; if the Secret is no longer needed, delete it, and stop its pods",
-    ),
 }
 FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT}) - PATIENT
 USUAL = frozenset(

@@ -11,7 +11,7 @@ from caserver.server.holders.reasons import WORDS, Reason
 
 _LOG = "the log of the signer has the error"
 _START = (
-    "start the signer, and check that it reaches the servers and Kubernetes; "
+    "start the signer, and check that it has a valid token, and reaches the servers and Kubernetes; "
     "if the Secret is gone for good, run: caserver holders dismiss 'NAME OF THE HOLDER'"
 )
 _UNSEEN = (

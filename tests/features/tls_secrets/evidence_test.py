@@ -360,16 +360,32 @@ def test_a_pod_that_declines_each_handshake_is_not_excused():
     play(story)
 
 
-def test_revoke_names_the_secrets_of_a_deleted_token_until_a_signer_has_them_again():
+def test_the_revocation_of_the_signers_token_waits_for_a_new_token_and_breaks_no_call():
     def story(world):
-        world.begin(CHECKED, [QUICK])
-        world.may_harm = True
-        world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
+        world.begin(CHECKED, [QUICK, QUICK])
 
-        assert named(world.revoke(service="web")["Unverified"]) == [(f"secret {WEB}", "NoSigner", "")]
+        (blocker,) = world.revoke(accessor_id=world.accessor)["Blockers"]["Named"]
+        assert (blocker["Holder"], "has a valid token" in blocker["Remedy"]) == (f"secret {WEB}", True)
 
         world.kubernetes.give_token(["web"])
-        world.until(lambda: world.holders()["Verified"], 90)
-        assert (world.holders()["Unverified"]["Total"], world.accepting_thief()) == (0, [])
+        world.until(lambda: not world.is_revoking, 150)
+        found = world.holders()
+        assert (found["Verified"], found["Away"]["Total"], world.accepting_thief()) == (1, 0, [])
+
+    play(story)
+
+
+def test_a_pod_without_an_endpoint_that_can_never_load_is_named():
+    def story(world):
+        _, frozen = world.begin(CHECKED, [QUICK, Pod("shop/worker", WEB, sync=None)], secret_delay="10s")
+        assert world.holders()["Failing"] == 0
+
+        result = world.revoke(service="web")
+        while result["RootIDs"]:
+            assert named(result["Blockers"]) == [(f"secret {WEB}", "NotLoaded", frozen.title)]
+            frozen = world.kubernetes.restart(frozen)
+            result = world.revoke()
+
+        assert world.accepting_thief() == []
 
     play(story)

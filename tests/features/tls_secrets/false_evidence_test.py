@@ -114,7 +114,8 @@ def test_the_signer_of_another_cluster_does_not_hide_the_secrets_of_a_deleted_to
 
         world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
 
-        assert reasons(world.holders()["Unverified"]) == [(f"secret {WEB}", "NoSigner")]
+        world.wait(40)
+        assert reasons(world.holders()["Blockers"]) == [(f"secret {WEB}", "Away")]
 
     play(story)
 
@@ -128,7 +129,7 @@ def test_a_dismissed_secret_does_not_return_when_its_token_is_deleted():
 
         world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
 
-        assert reasons(world.holders()["Unverified"]) == []
+        assert reasons(world.holders()["Blockers"]) == []
 
     play(story)
 
