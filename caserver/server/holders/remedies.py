@@ -12,7 +12,7 @@ from caserver.server.holders.reasons import WORDS, Reason
 _LOG = "the log of the signer has the error"
 _START = (
     "start the signer, and check that it has a valid token, and reaches the servers and Kubernetes; "
-    "if the Secret is gone for good, run: caserver holders dismiss 'NAME OF THE HOLDER'"
+    "`caserver holders dismiss` gives up ALL Secrets of this signer, so use it only if all their pods are gone for good"
 )
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
