@@ -379,12 +379,25 @@ class _Count:
                 yield
 
     def _awaits_signer(self, holding: Holding) -> bool:
-        """Return whether a Secret has not been reported with a later token.
+        """Return whether its signer has neither reported nor dropped a Secret with a later token.
 
         Its pods outlast the token of their signer. If that ended the holder, a revocation of the token would cut all of them off.
         """
         reports = holding.reports if holding.holder.keeps_secrets else ()
-        return any(self._last_of_signers[report.service, report.reporter] <= report.at for report in reports)
+        return any(
+            self._last_of_signers[report.service, report.reporter] <= report.at and not self._is_unlisted(report)
+            for report in reports
+        )
+
+    def _is_unlisted(self, report: Reported) -> bool:
+        listing = self._lists_of_signers.get(report.reporter)
+        return listing is not None and listing.listed_at > report.at and report.service not in listing.services
+
+    @cached_property
+    def _lists_of_signers(self) -> dict[str, Attendance]:
+        """The latest list of services of each signer, with any token."""
+        lists = sorted(self._processes.sightings.lists.items(), key=lambda item: item[1].listed_at)
+        return {reporter: listing for (caller, reporter), listing in lists if caller.keeps_secrets}
 
     @cached_property
     def _last_of_signers(self) -> dict[tuple[str, str], float]:

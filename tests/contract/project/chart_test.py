@@ -115,6 +115,10 @@ def test_image_storage_and_scheduling_reach_the_pods():
     assert list(json.loads(settings_text(objects, "servers"))["peer"]) == [f"caserver-{number}" for number in range(5)]
 
 
+def test_null_removes_a_value():
+    assert "affinity" not in pod_of(render({"servers": {"affinity": None}}), "StatefulSet")["spec"]
+
+
 def test_no_revision_owns_a_key_or_the_lease():
     objects = render(EVERYTHING)
 

@@ -160,3 +160,32 @@ def test_the_plan_of_a_withdrawal_says_how_long_kubelets_need():
         assert {"Code": "SecretsLoadLate", "Values": {"seconds": 120}} in found["WarningCodes"]
 
     play(story)
+
+
+def test_a_secret_that_has_left_the_settings_does_not_wait_for_the_next_token():
+    def story(world):
+        world.begin(CHECKED | {"team/db-tls": {"service": "db"}}, [POD])
+        stop_signers(world)
+        world.kubernetes.give_token(["web"])
+        world.kubernetes.settings = {"secret": CHECKED}
+        start_signers(world)
+        world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
+        world.wait(60)
+
+        assert reasons(world.holders()["Blockers"]) == []
+
+    play(story)
+
+
+def test_a_pod_with_a_copy_does_not_fail_while_the_roots_stay():
+    def story(world):
+        world.begin(CHECKED, [POD, Pod("shop/client", WEB, sync=None)], secret_delay="10s")
+        world.may_replace_keys = True
+        world.operator.call("PUT", "/v1/connect/ca/service/web", {"DNSNames": ["web.shop"]})
+        world.wait(10)
+        stop_signers(world)
+        start_signers(world)
+
+        assert (world.api.writes[key_of(WEB)], reasons(world.holders()["Blockers"])) == (2, [])
+
+    play(story)

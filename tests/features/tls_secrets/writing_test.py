@@ -142,7 +142,7 @@ def test_an_edited_secret_gives_neither_a_withdrawn_root_nor_its_leaf_to_another
         world.revoke(service="web")
         for signer in world.signers:
             signer.kill()
-        mark = '{"signer": "caserver", "secret": "shop/copy-tls", "service": "web", "written_at": 1e12}'
+        mark = '{"signer": "caserver", "secret": "shop/copy-tls", "service": "web", "written_at": 1e12, "roots_at": 0}'
         world.api.patch(key_of(copy), {"data": stolen, "metadata": {"annotations": {"caserver.internal/memory": mark}}})
         seen = []
         world.api.listeners.append(lambda key, _, after: key == key_of(WEB) and seen.append(after["data"]))
@@ -393,7 +393,7 @@ def test_a_signer_goes_on_with_its_new_leaves_after_an_outage_of_kubernetes():
         world.operator.change("rotate")
         world.wait(120)
         assert keeper.problem.startswith("the Lease cannot be renewed: Kubernetes answers 503")
-        assert world.holders()["HoldersBehind"] == 2
+        assert (world.holders()["HoldersBehind"], keeper.signer.is_ready()) == (2, False)
 
         keeper.link.refusals.clear()
         world.until(lambda: world.is_settled and not keeper.problem, 15)

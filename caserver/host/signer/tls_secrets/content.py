@@ -35,6 +35,7 @@ class Mark(Struct, frozen=True):
     secret: str  # NAMESPACE/NAME; a copy of the Secret belongs to the copier
     service: str
     written_at: float  # epoch seconds of Kubernetes
+    roots_at: float  # the same; before the first write with the present roots, and the present path to them
     stamp: Stamp = Stamp()
 
 
@@ -96,6 +97,15 @@ def former_beside(present: Given, earlier: Sequence[Given], time: float) -> list
 
     valid = (given for given in earlier if given.leaf.not_after > time)
     return [given for given in last_of_each_root(valid) if roots(given) != roots(present)]
+
+
+def is_renewal(former: Given, given: Given) -> bool:
+    """Return whether two identities differ at most in leaf and key, so that peers accept both alike."""
+
+    def rest(identity: Given) -> object:
+        return identity.bundle, identity.leaf.chain[1:], path_of(identity.leaf.chain, identity.bundle)
+
+    return rest(former) == rest(given)
 
 
 def document(

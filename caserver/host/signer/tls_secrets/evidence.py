@@ -125,7 +125,7 @@ class Checks:
         place = SlowestSecret(self.writer.block.title, consumer.pod or None, consumer.workload or None)
         if (latest := self.writer.latest) is None:
             return Use(place, (None,), (None,))
-        if consumer.copied_at + _PRECISION < latest.sent_at:
+        if consumer.copied_at + _PRECISION < latest.roots_at:  # a renewal does not count: it may have only the roots
             return Use(place, (None,), (None,), Obstacle.NOT_LOADED)
         is_new = consumer.created_at >= latest.written_at + _ARRIVAL
         chain, roots = _content(latest.given if is_new else self.writer.due_version())

@@ -55,7 +55,7 @@ class Keeper:
 
     def is_ready(self) -> bool:
         """Return whether this signer keeps the Secrets, or could take over. One Secret that fails must not stop a rollout."""
-        can_work = self._tenure.has_answer if self._tenure else self._has_asked and not self._part.problem
+        can_work = (self._tenure.has_answer if self._tenure else self._has_asked) and not self._part.problem
         return can_work and self._has_token
 
     @property

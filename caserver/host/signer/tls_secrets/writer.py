@@ -31,8 +31,8 @@ class Version(Struct, frozen=True):
     """An identity that the Secret has had."""
 
     given: Given
-    sent_at: float  # epoch seconds of Kubernetes; before the write
-    written_at: float  # the same; after the write, unless another signer has made it
+    written_at: float  # epoch seconds of Kubernetes
+    roots_at: float  # as in ``Mark``
     due_at: float  # monotonic; by then, running pods should have it
     repairs: int = 0  # in a row, each before the former one was due
 
@@ -122,10 +122,10 @@ class Writer:
         over = [version for version in self._versions if version.due_at <= now]
         pending = self._versions[len(over) :]
         mark = self._stored and content.mark_of(self._stored, self._signer)
-        sent_at = min(mark.written_at, written_at) if mark else written_at
+        roots_at = min(mark.roots_at, written_at) if mark else written_at
         repairs = pending[-1].repairs + 1 if self._is_edited and pending else 0
         kept = [] if self._is_edited else [*over[-1:], *pending]
-        self._versions = [*kept, Version(given, sent_at, written_at, now + left, repairs)]
+        self._versions = [*kept, Version(given, written_at, roots_at, now + left, repairs)]
         self._is_edited = False
 
     def _compare(self) -> None:
@@ -184,9 +184,9 @@ class Writer:
             given = self.wanted  # only now: a leaf may have come during the wait, which saves a second write
             if given is None or self.differs_since == inf:
                 return
-            mark = content.Mark(
-                self._signer, self.block.title, self.block.service, kubernetes.transport.time(), self.stamp
-            )
+            time = kubernetes.transport.time()
+            roots_at = self.latest.roots_at if self.latest and content.is_renewal(self.latest.given, given) else time
+            mark = content.Mark(self._signer, self.block.title, self.block.service, time, roots_at, self.stamp)
             document = content.document(self.block, stored, given, self._former_beside(given), mark)
             answer = await kubernetes.write(*(("PATCH", self._path) if stored else ("POST", self._list_path)), document)
         self._must_read = False

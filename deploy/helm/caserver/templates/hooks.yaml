@@ -30,7 +30,7 @@ spec:
   template:
     spec:
       {{- /* With the anti-affinity of the servers, the Job would find no node beside them. */}}
-      {{- $placement := set (deepCopy .Values.servers) "affinity" (pick .Values.servers.affinity "nodeAffinity") }}
+      {{- $placement := set (deepCopy .Values.servers) "affinity" (pick (.Values.servers.affinity | default dict) "nodeAffinity") }}
       {{- include "caserver.placement" (list . $placement) | indent 6 }}
       restartPolicy: Never
       automountServiceAccountToken: false
