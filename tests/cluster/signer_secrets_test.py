@@ -48,11 +48,12 @@ pytestmark = [NEEDS_HELM, pytest.mark.skipif(bool(missing_programs()), reason=f"
 WEB = "shop/web-tls"
 BATCH = "jobs/batch-tls"
 FOREIGN = "jobs/foreign"
-# All signers keep the same services, so that none of them becomes a holder that is gone.
+# Until the last test, all signers keep the same services, so that none of them becomes a holder that is gone.
 BLOCKS = {WEB: {"service": "web"}, BATCH: {"service": "batch"}}
 CHECKED = BLOCKS | {WEB: {"service": "web", "check": ["web:443"]}}
 WITH_FOREIGN = BLOCKS | {FOREIGN: {"service": "batch"}}
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/caserver/leases/caserver-signer"
+LATE = {"no-role/tls": {"service": "mail"}, "no-namespace/tls": {"service": "queue"}}
 TAKES_OVER = "this signer keeps the Secrets"
 
 
@@ -249,26 +250,6 @@ def test_two_signers_take_turns_and_replace_no_key(site, tmp_path):
         assert site.secret(WEB) == web
 
 
-def test_a_missing_namespace_or_role_stops_no_other_secret(site, tmp_path):
-    site.kubernetes.account("no-role", "default")
-    late = {"no-role/tls": {"service": "web"}, "no-namespace/tls": {"service": "batch"}}
-    site.kubernetes.send("DELETE", secret_path(WEB))
-
-    with site.signer(tmp_path, BLOCKS | late) as signer:
-        assert connects(site.files(WEB), site.files(BATCH))
-        for title in late:
-            line = logged(signer, "cannot watch secrets", f"namespace={title.partition('/')[0]}")
-            assert "check that the namespace exists, and that the signer has its role" in line
-            assert "its namespace exists and has the signer's Role" in site.finding(title, "WriteFailed")["Remedy"]
-
-        grant(site.kubernetes, late)
-
-        assert [*map(site.files, late)] == [site.files(WEB), site.files(BATCH)]
-        wait_for("the end of the failures", lambda: site.holders()["Failing"] == 0 or None, poll=0.2)
-    for title in late:
-        site.kubernetes.call("DELETE", secret_path(title))
-
-
 def test_a_rotation_ends_after_an_outage_of_the_api_server(site, tmp_path):
     with site.signer(tmp_path) as signer:
         before = site.files(WEB), site.files(BATCH)
@@ -340,3 +321,22 @@ def test_the_signer_checks_each_endpoint_and_knows_the_other_pods(site, tmp_path
 
         kubernetes.call("PATCH", f"{pod_path(caller)}/status", {"status": {"phase": "Succeeded"}})
         wait_for("the Secret to be verified", lambda: site.holders()["Verified"] == 1 or None, poll=0.2)
+
+
+def test_a_missing_namespace_or_role_stops_no_other_secret(site, tmp_path):
+    site.kubernetes.account("no-role", "default")
+    site.kubernetes.send("DELETE", secret_path(WEB))
+
+    with site.signer(tmp_path, BLOCKS | LATE) as signer:
+        assert connects(site.files(WEB), site.files(BATCH))
+        for title in LATE:
+            line = logged(signer, "cannot watch secrets", f"namespace={title.partition('/')[0]}")
+            assert "check that the namespace exists, and that the signer has its role" in line
+            assert "its namespace exists and has the signer's Role" in site.finding(title, "WriteFailed")["Remedy"]
+
+        grant(site.kubernetes, LATE)
+
+        assert connects(*map(site.files, LATE))
+        wait_for("the end of the failures", lambda: site.holders()["Failing"] == 0 or None, poll=0.2)
+    for title in LATE:
+        site.kubernetes.call("DELETE", secret_path(title))
