@@ -49,7 +49,7 @@ signer:
     audience: caserver
   # Further settings: secret_delay, refresh_after, cluster_name, trust_domain, log_level and log_json.
   settings: {}
-  # 1,000 Secrets need up to 150 MB.
+  # 1,000 Secrets need up to 150 MB, or 170 MB with checks.
   resources:
     requests:
       cpu: 10m
