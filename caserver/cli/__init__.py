@@ -25,8 +25,6 @@ import os
 import sys
 from collections.abc import Mapping, Sequence
 
-from caserver.former import keep_names
-
 # Before the slow imports: configuration tools send a reload right after the start. Every entry point imports this module.
 if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
     from caserver.common.net.service_manager import hold_reloads
@@ -43,6 +41,3 @@ def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | No
     from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that
 
     return run(list(sys.argv[1:] if arguments is None else arguments), os.environ if environ is None else environ)
-
-
-keep_names(__name__)

@@ -28,7 +28,6 @@ from caserver.common.text.forms import WrongForm, certificates
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
-from caserver.former import keep_names
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
 from caserver.pki.post_quantum.parameters import OIDS, name_of_key
@@ -175,11 +174,6 @@ def certificates_fault(text: str) -> str | None:
     except ValueError:
         return "a certificate is damaged; get it again"
     return None
-
-
-def holds_certificates(text: str) -> bool:
-    """Return whether a text has certificates, and all of them are readable."""
-    return certificates_fault(text) is None
 
 
 def to_pem(certificate: x509.Certificate) -> str:
@@ -493,6 +487,3 @@ def leaf_builder(template: LeafTemplate, issuer: x509.Certificate) -> x509.Certi
 def serial_text(serial: int) -> str:
     """Format a serial number as hex with colons between the bytes."""
     return serial.to_bytes(max(1, (serial.bit_length() + 7) // 8), "big").hex(":")
-
-
-keep_names(__name__)

@@ -27,7 +27,7 @@ from caserver.pki import keys
 from caserver.pki.carried_path import certifies, in_one_path
 from caserver.pki.certificates import extension, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
-from caserver.pki.checks import SKEW_MAX, Check, check_clock, check_service_names  # noqa: F401 - releases had all here
+from caserver.pki.checks import Check, check_service_names
 from caserver.pki.csr import read_csr
 from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault

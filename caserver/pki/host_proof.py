@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.common.text.times import format_time
-from caserver.former import keep_names
 from caserver.pki.jws import NotVerified, proven, signed
 from caserver.pki.keys import public_key_der
 
@@ -64,6 +63,3 @@ def _machine(claim: object) -> dict[str, str]:
     given = claim if isinstance(claim, dict) else {}
     texts = {name: text if isinstance(text := given.get(name), str) else "" for name in _FACTS}
     return {name: re.sub(r"[^ -~]", "?", text[: _FACTS[name]]) for name, text in texts.items()}
-
-
-keep_names(__name__)

@@ -16,7 +16,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from caserver.common.key_types import MLDSAPrivateKey, PrivateKey
-from caserver.former import keep_names
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
@@ -151,6 +150,3 @@ def is_plain_key(public_key: bytes) -> bool:
 def _authority_extension(digest: bytes) -> bytes:
     identifier = _tlv(_SEQUENCE, _tlv(_KEY_ID_TAG, digest))
     return _tlv(_SEQUENCE, _AUTHORITY_ID + _tlv(_OCTET_STRING, identifier))
-
-
-keep_names(__name__)

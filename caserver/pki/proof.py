@@ -20,7 +20,6 @@ from msgspec import Struct
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
-from caserver.former import keep_names
 from caserver.pki.certificates import extension, load_certificate, read_all, uses_mldsa
 from caserver.pki.chain import time_fault, unexpired
 from caserver.pki.handshakes import handshake_failure
@@ -78,6 +77,3 @@ def _failure(cell: Cell, at: datetime) -> str | None:
     if fault or (cell.openssl_only and can_shake):
         return fault
     return leaf_refusal(leaf, [*map(load_certificate, hops)], [*map(load_certificate, bundle)])
-
-
-keep_names(__name__)

@@ -40,7 +40,6 @@ _KEY_ID_MAX = 256  # characters
 _KEYS_READ = 1000  # more never fit, and each takes time
 _PROOFS_MAX = 8  # CAs that are tried with each root of another trust domain
 _SHOWN = 3  # faults in one message
-REFUSED = "has a root that programs would refuse"
 _TYPES = ("EC", "RSA")
 _SEQUENCE = 0x30
 # What Go reads. Strings by their tag: UTF8, Numeric, Printable, T61, IA5 and BMP.
@@ -306,7 +305,7 @@ def _fault(der: bytes) -> str:
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
     except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
         raise ValueError("has a root that is not a readable certificate") from None
-    return f"{REFUSED}: {named(root)} {problem}" if problem else ""
+    return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
 
 
 def _problems(root: x509.Certificate) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""A program that uses the modules of a former release works."""
+"""A program that uses the public modules of a former release works."""
 
 import subprocess
 import sys
@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from caserver import former
 from caserver.client import ClientError, Secret
 from caserver.client.handover import LATE_STEP, STEP, with_lost_roots
 from caserver.client.leaf import Identities, TrustBundle, read_leaf
@@ -15,7 +14,7 @@ from caserver.client.login import AuthMethodLogin, HostLogin, Login, host_key
 from caserver.client.renewal import Renewals
 from caserver.client.servers import Servers
 from caserver.client.trust import Root, Shown, fingerprint, followed
-from caserver.errors import InvalidRequest
+from caserver.common.holder_times import PAUSE
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe
 from tests.releases import interface
@@ -49,74 +48,43 @@ def test_every_name_and_signature_is_still_there():
     assert interface.broken(listed, {line for name in names for line in interface.python(name, resolved(name))}) == []
 
 
-@pytest.mark.parametrize("name", ["fields", "pem", "quoting", "text_files", "untrusted_json"])
-def test_a_moved_module_keeps_its_former_name(name):
-    assert import_module(f"caserver.{name}") is import_module(f"caserver.text.{name}")
-
-
-@pytest.mark.parametrize("file", ["former_paths.txt", "former_paths_0.4.0.txt"])
-def test_a_former_path_gives_the_classes_that_it_had(file):
-    """The first file has each module of release 0.3.0, with its classes. The second has the lines that differ in 0.4.0.
-
-    Only ``pki.post_quantum.seeds`` is gone.
-    """
-    for path, *classes in map(str.split, Path(__file__).with_name(file).read_text().splitlines()):
+def test_a_public_module_gives_the_classes_that_it_had():
+    """The file has each module of ``caserver.client`` and ``caserver.errors`` in 0.3.0 and 0.4.0, with its classes."""
+    for path, *classes in map(str.split, Path(__file__).with_name("former_classes.txt").read_text().splitlines()):
         module = import_module(path)
 
         assert [name for name in classes if not isinstance(getattr(module, name, None), type)] == [], path
-        assert hasattr(module, "__path__") or sys.modules[module.__name__] is module, f"{path} was loaded twice"
+        assert sys.modules[module.__name__] is module, f"{path} was loaded twice"
 
 
-@pytest.mark.parametrize(
-    ("path", "names"),
-    [
-        ("environment", "first shielded wait_at_most within CURVES PrivateKey"),
-        ("node.snapshots", "decoded verified"),
-        ("pki.certificates", "format_time"),
-        ("raft.storage.data_dir", "DATA_FILES FIRST_STATE MARKER_FILE"),
-        ("workload.access", "configure_logs"),
-    ],
-)
-def test_a_former_path_gives_the_functions_and_constants_that_have_moved(path, names):
-    assert [name for name in names.split() if not hasattr(import_module(f"caserver.{path}"), name)] == []
+def test_a_public_module_gives_the_functions_and_constants_that_have_moved():
+    from caserver.client import holder_health, join_file, join_string
+    from caserver.client.model import answer
+
+    assert holder_health.AGENT_PAUSE == PAUSE
+    assert (join_string.read_join, answer.read_shown) == (join_file.read_join, answer.read_roots)
 
 
-def test_every_former_name_leads_somewhere():
-    for path, names in former.NAMES.items():
-        for name in names:
-            resolved(f"caserver.{path}.{name}")
-
-
-def test_a_former_module_is_the_present_one():
-    from caserver.server.state import machine as folder
-    from caserver.server.state.stored import model as present
-    from caserver.state import machine, model
-
-    assert model is present
-    assert machine is folder.state_machine
-
-
-@pytest.mark.parametrize("path", ["caserver.state.nothing", "caserver.nothing", "caserver.agent.nothing.at_all"])
+@pytest.mark.parametrize("path", ["caserver.client.nothing", "caserver.age", "caserver.agent.nothing"])
 def test_a_path_that_never_existed_is_missing(path):
     with pytest.raises(ModuleNotFoundError):
         import_module(path)
 
 
-def test_a_name_that_never_existed_is_missing():
-    assert not hasattr(import_module("caserver.state.hosts"), "nothing")
+@pytest.mark.quick(cases=2)
+@pytest.mark.parametrize(
+    "path",
+    [
+        "caserver.agent.check_process",  # 0.2.0 and 0.3.0
+        "caserver.providers.pkcs11.module",  # 0.3.0
+        "caserver.server.daemon.check_process",
+        "caserver.server.providers.pkcs11.module",
+    ],
+)
+def test_a_running_server_of_a_former_release_can_start_its_child(path):
+    child = subprocess.run([sys.executable, "-P", "-m", path], input=b"", capture_output=True, check=False)
 
-
-def test_the_table_loads_nothing_by_itself():
-    code = "import sys, caserver.state; print(*sorted(name for name in sys.modules if name.startswith('caserver')))"
-    loaded = subprocess.check_output([sys.executable, "-c", code], text=True).split()
-
-    assert loaded == ["caserver", "caserver.former", "caserver.server", "caserver.state"]
-
-
-def test_a_running_server_of_the_former_release_can_start_its_child():
-    child = subprocess.run([sys.executable, "-m", "caserver.agent.check_process"], input=b"", check=False)
-
-    assert child.returncode == 0
+    assert (child.returncode, child.stderr) == (0, b"")
 
 
 def test_trust_follows_its_ca_and_refuses_a_withdrawn_root():
@@ -198,16 +166,6 @@ def test_the_logins_name_their_members(tmp_path):
     assert first["JoinToken"] == "secret"
     assert first["Proof"].rpartition(".")[0] != host.members()["Proof"].rpartition(".")[0]
     assert key.private_numbers() == host_key(tmp_path / "new/key", SeededEntropy(6)).private_numbers()
-
-
-def test_the_readers_of_sentences_still_work():
-    wanted_time = resolved("caserver.pki.host_proof.wanted_time")
-    is_unreadable = resolved("caserver.node.frames.is_unreadable")
-
-    assert (wanted_time("too early; next proof: iat=12"), wanted_time("too early")) == (12, None)
-    assert is_unreadable(InvalidRequest("a frame between servers does not fit version 6"))
-    assert not is_unreadable(InvalidRequest("no"))
-    assert resolved("caserver.pki.spiffe_bundle.REFUSED") == "has a root that programs would refuse"
 
 
 def test_a_refusal_can_be_noted_as_a_text():

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from caserver.cli import VERBS
 from caserver.cli.frame.flags import UsageError
+from caserver.cli.frame.verbs import VERBS
 from caserver.common.settings.document import parse_hcl, read
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.interfaces import expand

@@ -164,7 +164,7 @@ def _settings():
 
 def offered():
     """Return the lines of the present code."""
-    from caserver.cli import VERBS
+    from caserver.cli.frame.verbs import VERBS
     from caserver.common.note_codes import NoteCode
     from caserver.common.settings.sources import CLIENT_VARIABLES
     from caserver.common.telemetry.metrics import METRICS, Reading, former

@@ -8,7 +8,7 @@ Begin with the file of a command, such as ``rotate``. The rules of health are in
   ``doctor_trial``: ``-trial``. ``first_election``, ``outcome``: its waits for a new cluster and for pending faults.
 * ``checkup``: gets the verdict for these two commands, and checks this machine's clock.
   ``notices``: the requests about health.
-  ``older_facts``: collects the facts from an older server. ``issuer_check``: warnings about the issuer of JWT-SVIDs.
+  ``older_facts``: collects the facts from an older server.
   ``first_root``: explains a refusal by a cluster that has no root yet.
 * ``rotate``: replaces the root. ``follow``: ``-wait``. ``consent``: the flags that override a trial of ML-DSA.
 * ``config_change``: sets and plans settings.

@@ -13,7 +13,6 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Flag, Parsed, Takes
 from caserver.cli.printers.output import format_flag
 from caserver.client import Answer
-from caserver.former import keep_names
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Plan
@@ -81,6 +80,3 @@ def plan_in(answer: Answer) -> Plan | None:
 def exit_code(plan: Plan | None) -> int:
     """Return 1 if the change would be refused."""
     return 1 if plan and plan.get("Faults") else 0
-
-
-keep_names(__name__)

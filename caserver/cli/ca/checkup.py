@@ -82,16 +82,6 @@ class Checkup:
         checks = [check for check in judgement.checks if check is not self.refusal]
         return judgement._replace(checks=checks, unread={"the CA": Gap(self.refusal.result)})
 
-    def check_all(self, *, with_key_exchange: bool = False) -> list[Check]:
-        """Return the checks, and keep the facts as attributes; for programs written against release 0.4.0."""
-        if not with_key_exchange:  # otherwise ``judge`` does it
-            self._count_holders()
-        judgement = self.judge(tries=with_key_exchange)
-        names = "health", "forecast", "upgrade", "settings", "hosts", "holders"
-        unread = {subject: gap.reason for subject, gap in judgement.unread.items()}
-        vars(self).update({name: getattr(self.facts, name) or {} for name in names}, unread=unread)
-        return list(judgement.checks)
-
     def _count_holders(self) -> None:
         with suppress(CommandFailed):  # the verdict then uses the census that the server takes in the background
             self._api.send(None, routes.GET_CA_HOLDERS, query={"stale": ""})

@@ -24,7 +24,6 @@ from caserver.common.text import pem
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
-from caserver.former import keep_names
 from caserver.pki.dns_names import is_label
 
 if TYPE_CHECKING:
@@ -293,5 +292,3 @@ COMMANDS = (
     CERT,
     SIGN,
 )
-
-keep_names(__name__)

@@ -11,7 +11,6 @@ from caserver.cli.calls.api import API
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
-from caserver.former import keep_names
 
 if TYPE_CHECKING:
     from caserver.common.answers.holders import HolderGroup, Holders, Straggler
@@ -138,6 +137,3 @@ def name_of(holder: Straggler) -> tuple[str, str]:
 def is_partner(holder: Straggler) -> bool:
     """Return whether a holder is another trust domain."""
     return holder.get("Reason") in ("Partner", "PartnerFile")
-
-
-keep_names(__name__)

@@ -22,7 +22,6 @@ from caserver.cli.printers.output import format_flag, show, with_short_remedies
 from caserver.cli.wording.references import command_name
 from caserver.client.client import new_idempotency_key
 from caserver.common.holder_times import SETTLE
-from caserver.former import keep_names
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
@@ -172,6 +171,3 @@ REVOKE = Command(
     run=_run,
 )
 COMMANDS = (REVOKE,)
-
-
-keep_names(__name__)

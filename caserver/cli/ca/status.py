@@ -21,12 +21,9 @@ from caserver.cli.printers.output import (
     format_flag,
     say,
 )
-from caserver.former import keep_names
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca_status import CAStatus
-
-keep_names(__name__)
 
 
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> int:

@@ -1,6 +1,6 @@
 """The frozen output of the released spellings. Scripts parse it, so it never changes.
 
-Only the dispatcher and ``caserver.former`` load these modules.
+Only the dispatcher loads these modules.
 A module with ``COMMANDS`` is named in the rows of ``caserver.commands``.
 
 * ``printer``: what all released spellings share: errors as Consul and Go word them, long lists, no colour.
@@ -15,5 +15,4 @@ A module with ``COMMANDS`` is named in the rows of ``caserver.commands``.
   ``snapshot``: ``snapshot save`` and ``restore``.
 * ``raft``: ``operator raft``. ``https_ca``: ``operator keyring https-ca``.
   ``secret``: the waits of ``operator keyring change``.
-* ``former_api``, ``former_names``: for programs that import the command line of a release.
 """

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError
 from caserver.errors import InvalidConfig
-from caserver.former import keep_names
 from caserver.pki import bundle_list, diagnosis, effect_report
 from caserver.pki.certificates import load_certificate, uses_mldsa
 from caserver.pki.post_quantum import trial
@@ -156,4 +155,4 @@ def _items(header: str) -> tuple[str, ...]:
     return tuple(filter(None, header.split(",")))
 
 
-keep_names(__name__)
+Shown, read_shown = RootsAnswer, read_roots  # their names in release 0.3.0

@@ -57,15 +57,3 @@ def with_derived_code(error: CaserverError) -> CaserverError:
         return error
     code, values = code_of_answer(_STATUS_OF_KIND[error.kind], error.detail)
     return error.with_code(code, **values)
-
-
-def wanted_time(refusal: str) -> int | None:
-    """For former programs: return the time that a refusal names for the next proof, if it does."""
-    code, values = code_of_answer(403, refusal)
-    return int(values["next_proof"]) if code is ErrorCode.UNTIMELY_PROOF else None
-
-
-def is_unreadable(error: CaserverError) -> bool:
-    """For former programs: whether the error says that a server could not read a frame."""
-    code, _ = code_of_answer(400, error.detail)
-    return code is ErrorCode.UNREADABLE_FRAME

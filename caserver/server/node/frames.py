@@ -16,7 +16,6 @@ from caserver.common.former_sentences.notes import derived
 from caserver.common.notes import Note, NoteValue
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest
-from caserver.former import keep_names
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import LeavesSigned, Plan
 from caserver.server.operations.request import Answer, Failure, Request
@@ -135,6 +134,3 @@ def _decode(decoder: msgspec.json.Decoder[Any], frame: bytes) -> Any:
             f"{_UNREADABLE} version {VERSION} at {place if place[:2] == '`$' else 'its start'}; "
             "run the same release of caserver on every server"
         ).with_code(ErrorCode.UNREADABLE_FRAME) from None
-
-
-keep_names(__name__)

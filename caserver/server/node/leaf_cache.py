@@ -32,7 +32,6 @@ from msgspec.structs import replace
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
-from caserver.former import keep_names
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller
 from caserver.server.holders.attendance import LINGER
@@ -578,6 +577,3 @@ def _log_failure(service: str, error: BaseException) -> None:
         _log.warning("leaf not issued", service=service, error=error.detail)
     else:
         _log.error("leaf request failed unexpectedly", service=service, exc_info=error)
-
-
-keep_names(__name__)

@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli import VERBS, main
+from caserver.cli import main
+from caserver.cli.frame.verbs import VERBS
 from caserver.cli.manual.completion import candidates
 
 

@@ -41,7 +41,7 @@ def test_a_host_behind_a_proxy_joins_and_renews(system, join_flag, admin, monkey
 
 def test_a_host_that_needs_no_proxy_gets_none(tmp_path):
     program = (  # in a process of its own, which has never used a proxy
-        "import pathlib; from caserver.cli import install_proxy, machine; from caserver.common.net.proxy import Proxy\n"
+        "import pathlib; from caserver.cli.setup import install_proxy, machine; from caserver.common.net.proxy import Proxy\n"
         f"found = machine.Machine('caserver-workload', [], root=pathlib.Path({str(tmp_path)!r}))\n"
         "install_proxy.plan_proxy(found, Proxy('proxy:3128')); print(len(found.steps))"
     )

@@ -7,8 +7,9 @@ from urllib.parse import quote
 
 import pytest
 
-from caserver.cli import VERBS, main
+from caserver.cli import main
 from caserver.cli.frame.flags import Kind
+from caserver.cli.frame.verbs import VERBS
 from caserver.client.client import ClientSettings
 from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings

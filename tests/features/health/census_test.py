@@ -5,9 +5,6 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.cli.ca.checkup import Checkup
-from caserver.cli.calls.api import API
-from caserver.cli.frame.flags import Parsed
 from caserver.health.codes import GRACE
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.node.survey import REFRESH, Surveyor
@@ -49,17 +46,6 @@ async def test_a_command_does_not_wait_for_the_count_in_the_background(site, wor
     await agent.report(Obstacle="CommandFailed")
 
     assert (await site.of_command(words))["HolderFails"] == "failure"
-
-
-async def test_a_program_of_the_former_release_gets_the_checks(site):
-    agent = await site.fleet.agent("web-1")
-    await agent.report(Obstacle="CommandFailed")
-    checkup = await asyncio.to_thread(Checkup, API(Parsed({}, ()), site.environ))
-
-    checks = await asyncio.to_thread(checkup.check_all)
-
-    assert "HolderFails" in {check.code for check in checks}
-    assert (checkup.holders["Failing"], checkup.unread) == (1, {})
 
 
 async def test_an_idle_server_rarely_counts_its_holders():

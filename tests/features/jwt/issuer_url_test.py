@@ -6,9 +6,11 @@ import jwt
 import pytest
 
 from caserver.cli import main
-from caserver.cli.ca.issuer_check import check_issuer
+from caserver.cli.ca.notices import optional
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
+from caserver.health.issuer import check_issuer
 from caserver.server.authority.jwts.issuer_url import lost_server, wrong_port
 from tests.testkit.api.acl_world import get, guarded, put
 from tests.testkit.api.partners import Side, internet
@@ -95,10 +97,10 @@ def test_doctor_warns_of_a_lost_server_and_needs_no_issuer():
     ca.routes[ISSUER] = lambda *_: json.dumps({"Warnings": [lost]}).encode()
     with serving(ca) as address:
         api = API(Parsed(), {"CONSUL_HTTP_ADDR": address})
-        (check,) = check_issuer(api)
+        (check,) = check_issuer(optional(api, routes.GET_CA_JWT_ISSUER))
         ca.routes[ISSUER] = lambda *_: Refusal(404, "unknown")
 
-        assert check_issuer(api) == []
+        assert check_issuer(optional(api, routes.GET_CA_JWT_ISSUER)) == []
     assert ("names no server" in check.result, "jwt-issuer enable" in check.remedy, check.is_warning) == (True,) * 3
 
 

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli import VERBS, main
+from caserver.cli import main
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.verbs import VERBS
 from caserver.cli.setup.install import install_server, install_workload
 from caserver.cli.setup.machine import PROGRAM, Machine
 from caserver.cli.setup.uninstall import uninstall

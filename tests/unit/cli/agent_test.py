@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from caserver.cli import VERBS, main
+from caserver.cli import main
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.verbs import VERBS
 from caserver.cli.programs.server_config import load, load_to_run
 from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import decode_secret

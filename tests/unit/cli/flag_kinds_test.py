@@ -4,8 +4,8 @@ import re
 
 import pytest
 
-from caserver.cli import VERBS
 from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
+from caserver.cli.frame.verbs import VERBS
 
 FLAGS = [(words, flag) for words, command in VERBS.items() for _, group in command.flags for flag in group]
 

@@ -2,7 +2,9 @@ from __future__ import annotations
 
 import pytest
 
-from caserver.cli import GROUPS, VERBS, main
+from caserver.cli import main
+from caserver.cli.frame.verbs import VERBS
+from caserver.cli.manual.overview import GROUPS
 from caserver.commands import ROWS
 
 NAMES = [row.name for row in ROWS]

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from caserver.cli import VERBS
 from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
+from caserver.cli.frame.verbs import VERBS
 from caserver.cli.programs import workload
 from caserver.cli.programs.server_config import load
 from caserver.errors import InvalidConfig

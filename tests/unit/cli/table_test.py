@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 import caserver.cli
-from caserver.cli import VERBS, main
+from caserver.cli import main
 from caserver.cli.frame.flags import UsageError
-from caserver.cli.frame.verbs import find
+from caserver.cli.frame.verbs import VERBS, find
 from caserver.commands import RENAMED, ROWS, with_short_names
 
 NAMES = [row.name for row in ROWS]

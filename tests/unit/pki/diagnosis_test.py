@@ -15,8 +15,9 @@ from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.pki import diagnosis
 from caserver.pki.certificates import describe, key_id, load_certificate, to_pem
+from caserver.pki.checks import Check, check_clock
 from caserver.pki.csr import make_csr
-from caserver.pki.diagnosis import Check, Root, TrustBundle, check_bundle, check_certificate, check_csr
+from caserver.pki.diagnosis import Root, TrustBundle, check_bundle, check_certificate, check_csr
 from caserver.pki.keys import colon_hex
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.builders import mesh
@@ -198,7 +199,7 @@ def test_a_csr_is_checked_as_before_signing(uri: str, sentence: str) -> None:
     ],
 )
 def test_the_clock_of_this_machine(minutes: int, sentence: str) -> None:
-    found = diagnosis.check_clock(NOW + timedelta(minutes=minutes), NOW)
+    found = check_clock(NOW + timedelta(minutes=minutes), NOW)
 
     assert (found.result, bool(found.remedy)) == (sentence, minutes != 0)
 

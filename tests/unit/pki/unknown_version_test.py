@@ -5,7 +5,7 @@ import pytest
 from caserver.client.leaf import read_leaf
 from caserver.common.text.fields import Secret
 from caserver.pki.ca_list import fingerprint
-from caserver.pki.certificates import holds_certificates
+from caserver.pki.certificates import certificates_fault
 from caserver.pki.jws import key_of_pem
 from tests.testkit.builders import mesh
 from tests.testkit.builders.der import with_unknown_version
@@ -21,4 +21,4 @@ def test_it_is_a_value_error(read):
 
 
 def test_it_is_not_a_readable_ca():
-    assert not holds_certificates(DAMAGED)
+    assert "damaged" in certificates_fault(DAMAGED)

@@ -12,7 +12,6 @@ from msgspec import Meta
 from msgspec.structs import replace
 
 from caserver.errors import InvalidQuery
-from caserver.former import keep_names
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
 from caserver.server.api.documents.holders import (
@@ -175,6 +174,3 @@ async def dismiss(node: NodeView, call: Call) -> Reply:
     answer = await node.leader.execute(call.writer(node, request), request)
     await reached(node, answer.index)
     return json_reply(node, call, HolderGroup.of(answer.holders))
-
-
-keep_names(__name__)

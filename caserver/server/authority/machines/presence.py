@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from caserver.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
-from caserver.former import keep_names
 from caserver.server.acl.gate import DENIED, Gate
 from caserver.server.acl.machines.principals import named_principal
 from caserver.server.acl.permissions import Caller
@@ -76,6 +75,3 @@ class Presence:
             raise NotFound("no barred machine or subject has this ID; `caserver barred` lists them")
         self._guard.require()  # the time decides which JWTs stay refused
         return Readmit(caller.request_id, self._writes.now, principal)
-
-
-keep_names(__name__)

@@ -35,7 +35,6 @@ from caserver.errors import (
     PermissionDenied,
     Unavailable,
 )
-from caserver.former import keep_names
 from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
@@ -479,6 +478,3 @@ def _new_file(partner: str) -> Note:
         "partner has the present output of `caserver connect ca partner export`, give it again"
     )
     return Note(NoteCode.DELIVERY_OUTDATED, text, partner=partner)
-
-
-keep_names(__name__)

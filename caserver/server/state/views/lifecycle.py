@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.former import keep_names
 from caserver.server.state.machine.expiry import is_idle, kept_until, may_prune
 from caserver.server.state.machine.request_ids import last_forgettable
 from caserver.server.state.stored.model import (
@@ -206,6 +205,3 @@ def renew_at(not_before: int, not_after: int, jitter: float, *, now: float, chai
         is_late = now >= chain_ends - LAST_MINUTES  # a leader of a former release adds the link until it ends
         wanted = min(wanted, chain_ends if is_late else chain_ends - LAST_MINUTES * (0.9 - 0.7 * jitter))
     return max(wanted, now + RENEW_PAUSE_MIN)
-
-
-keep_names(__name__)

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from caserver.cli import VERBS, main
+from caserver.cli import main
+from caserver.cli.frame.verbs import VERBS
 from caserver.cli.programs.workload import _read
 from caserver.client.runtime import Runtime
 from caserver.host.workload.process import Agent, Machine
