@@ -32,7 +32,7 @@ jobs:
         with:
           fetch-depth: 0 # the tests install former releases from the history
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@f457c30a868e4760d3a6fcea5f25dc655b8edf39 # v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
