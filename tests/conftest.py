@@ -13,7 +13,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from caserver.cli.frame.garbage import loading
-from tests import halves, skips
+from tests import durations, parts, skips
 from tests.testkit import seeds
 
 if TYPE_CHECKING:
@@ -68,12 +68,14 @@ settings.load_profile("steady")
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     skips.add_option(parser)
-    halves.add_options(parser)
+    parts.add_options(parser)
+    durations.add_option(parser)
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips.Skips(config))
-    config.pluginmanager.register(halves.Halves(config))
+    config.pluginmanager.register(parts.Parts(config))
+    config.pluginmanager.register(durations.Durations(config))
     gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
     os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
     # By default, structlog draws a traceback with rich, which blocks the event loop for seconds.

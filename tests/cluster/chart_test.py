@@ -11,7 +11,11 @@ import pytest
 from tests.testkit.programs.helm import CHART, NEEDS_HELM, Refused, helm
 from tests.testkit.programs.kubernetes import APIServer, api_server, missing_programs
 
-pytestmark = [NEEDS_HELM, pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")]
+pytestmark = [
+    pytest.mark.story,
+    NEEDS_HELM,
+    pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}"),
+]
 
 SECRETS = {
     "shop/web-tls": {"service": "web", "check": ["ingress/traefik:websecure"]},

@@ -43,7 +43,11 @@ from tests.testkit.programs.kubernetes_secrets import (
     tls_server,
 )
 
-pytestmark = [NEEDS_HELM, pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")]
+pytestmark = [
+    pytest.mark.story,
+    NEEDS_HELM,
+    pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}"),
+]
 
 WEB = "shop/web-tls"
 BATCH = "jobs/batch-tls"

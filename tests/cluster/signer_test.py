@@ -18,7 +18,7 @@ from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, r
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.kubernetes import BUNDLE, APIServer, SignerProcess, api_server, missing_programs, pod_path
 
-pytestmark = pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")
+pytestmark = [pytest.mark.story, pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}")]
 
 RULES = {
     "service": {"web": {"accounts": ["shop/web"]}, "late": {"accounts": ["shop/late"]}},

@@ -16,7 +16,7 @@ from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader
 from tests.testkit.processes.wheel import install_wheel, require_python_of_the_system
 
-pytestmark = pytest.mark.timeout(1500)
+pytestmark = [pytest.mark.story, pytest.mark.timeout(1500)]
 
 GUIDE = "guides/ansible.md"
 MACHINES = ("ca1", "ca2", "ca3", "web", "shop", "admin")  # in the order of their addresses

@@ -21,6 +21,8 @@ from tests.testkit.programs.kubernetes import missing_programs
 from tests.testkit.programs.new_openssl import needs_new_openssl
 from tests.testkit.trials.command_site import DAILY, OTHERS
 
+pytestmark = pytest.mark.story
+
 
 def bench(*arguments: str) -> str:
     """Run a benchmark and return what it prints."""

@@ -14,6 +14,8 @@ from tests.testkit.doubles.identities import Host
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.examples import Machine, run_nginx
 
+pytestmark = pytest.mark.story
+
 NOT_VERIFIED = 400
 NOT_ADMITTED = 403  # the chain is valid, but these leaves have no subject
 

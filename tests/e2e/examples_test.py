@@ -36,7 +36,7 @@ from tests.testkit.trials.examples.stages import Stage, Trial
 from tests.testkit.trials.examples.table import PYTHON, SERVERS, UNPROTECTED
 from tests.testkit.trials.examples.thief import FULL, Way
 
-pytestmark = pytest.mark.skipif(bool(missing()), reason=f"needs {', '.join(missing())}")
+pytestmark = [pytest.mark.story, pytest.mark.skipif(bool(missing()), reason=f"needs {', '.join(missing())}")]
 
 # An invalid certificate would end in the handshake, or with nginx's 400.
 NOT_ADMITTED = {

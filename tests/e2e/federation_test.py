@@ -9,6 +9,8 @@ import pytest
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT, dies_with_us
 
+pytestmark = pytest.mark.story
+
 
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(not shutil.which("cc"), reason="needs cc")

@@ -9,6 +9,8 @@ import pytest
 from tests.testkit.trials.fortnight.site import Site, missing
 from tests.testkit.trials.fortnight.trial import SHORT, Trial
 
+pytestmark = pytest.mark.story
+
 
 @pytest.mark.skipif(bool(missing()), reason=f"needs {', '.join(missing())}")
 def test_real_programs_live_through_a_rotation_two_weeks_and_a_withdrawal() -> None:

@@ -25,6 +25,7 @@ HANDSHAKES = 16  # of each client in each stage; four with each server
 ROOTS = "/v1/connect/ca/roots"
 
 pytestmark = [
+    pytest.mark.story,
     pytest.mark.skipif(CONSUL is None, reason="needs Consul 1.8; scripts/consul downloads it"),
     pytest.mark.skipif(
         os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"

@@ -26,7 +26,7 @@ from tests.testkit.processes.first_root import without_vault
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
+pytestmark = [pytest.mark.story, pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")]
 
 SERVICES = 40
 ROOTS = "/v1/connect/ca/roots"

@@ -12,7 +12,10 @@ from tests.testkit.processes.cluster import LOOPBACK, Cluster, wait_for
 from tests.testkit.programs.examples import ENVOY, ENVOY_PEER, Machine, application, run_envoy, run_go
 from tests.testkit.traffic.callers import ANSWERS_WITHIN, context_of, converse, wait_until_accepted
 
-pytestmark = pytest.mark.skipif(not (ENVOY.exists() and shutil.which("go")), reason="needs Envoy and Go")
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(not (ENVOY.exists() and shutil.which("go")), reason="needs Envoy and Go"),
+]
 
 AGENT = 'servers = ["ca1:8500"]\nsocket = "/run/caserver/workload.sock"\nworkload "orders" { user = "root" }\n'
 FILES = 'workload "{0}" {{ directory = "/run/caserver/{0}" }}\n'

@@ -25,6 +25,7 @@ from tests.testkit.traffic.service_mesh import NGINX
 from tests.testkit.trials.post_quantum.site import JAVA, Site
 
 pytestmark = [
+    pytest.mark.story,
     new_openssl.needs_new_openssl,
     pytest.mark.skipif(
         os.geteuid() != 0 or not all(map(shutil.which, ("java", "nginx", ENVOY))),

@@ -22,7 +22,7 @@ from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader, is_refusal
 from tests.testkit.processes.wheel import DOCTOR, Site, install_wheel, require_python_of_the_system
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.story, pytest.mark.timeout(900)]
 
 SERVERS = ("ca1", "ca2", "ca3")
 MACHINES = (*SERVERS, "web", "shop", "pay", "db", "admin", "eu")  # in the order of their addresses

@@ -37,10 +37,13 @@ from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, running_browser
 from tests.testkit.programs.examples import ENVOY, Machine, run_nginx
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or not (CHROMIUM and all(map(shutil.which, ("nginx", "haproxy", "node")))),
-    reason="needs root, and Debian's packages nginx, haproxy, nodejs and chromium",
-)
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not (CHROMIUM and all(map(shutil.which, ("nginx", "haproxy", "node")))),
+        reason="needs root, and Debian's packages nginx, haproxy, nodejs and chromium",
+    ),
+]
 
 MANUAL = dict(re.findall(r"```(\w+)\n(.+?)```", section("reference/proxies.md#behind-a-proxy"), re.DOTALL))
 HAPROXY_DEFAULTS = "defaults\n  timeout connect 5s\n  timeout client 50s\n  timeout server 50s\n"  # as in Debian

@@ -37,7 +37,7 @@ from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 
-pytestmark = pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")
+pytestmark = [pytest.mark.story, pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")]
 
 LINK = re.compile(r"http://127\.0\.0\.1:\d+/ui/#link=\w{40}")
 UI = ROOT / "caserver" / "server" / "ui"

@@ -23,9 +23,12 @@ from tests.testkit.programs.examples import hurried
 from tests.testkit.rigs.nodes import split_chain
 from tests.testkit.traffic.service_mesh import WITH_GO, service_mesh
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"
-)
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"
+    ),
+]
 
 
 def test_no_handshake_fails_below_a_company_root_and_on_the_way_back(tmp_path):

@@ -10,6 +10,8 @@ from tests.testkit.programs.prometheus import PANELS, RULES
 from tests.testkit.trials.drill_site import drill_site
 from tests.testkit.trials.drills import SHORT, can_fill_a_disk, drill
 
+pytestmark = pytest.mark.story
+
 PAUSE = 0.2  # seconds between two connections of a client; the machine is busy with other tests
 
 

@@ -15,6 +15,7 @@ from tests.testkit.programs.vault_cluster import needs_haproxy
 from tests.testkit.trials.health_site import POLICY, health_site
 
 pytestmark = [
+    pytest.mark.story,
     pytest.mark.timeout(400),
     pytest.mark.slow,
     pytest.mark.program,

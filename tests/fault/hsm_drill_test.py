@@ -22,7 +22,10 @@ from tests.testkit.trials.fortnight.peers import Files, Server, accepts
 PAUSE, HANDSHAKES = 0.5, 2  # seconds between the connections of a client, and their number after each step
 DESTROYED_WITHIN = 150  # seconds; a leader destroys nothing during its first minute
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root"),
+]
 
 
 @contextmanager

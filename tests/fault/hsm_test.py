@@ -39,9 +39,12 @@ REQUEST_PAUSE = 0.15  # seconds; three callers stay below CSRMaxPerSecond
 ORPHAN_ENDS_WITHIN = 30  # seconds; a process that hangs in the module ends 13 s after the call
 PROTECTED = {"sensitive", "always sensitive", "never extractable", "local"}
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"
-)
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "go"))), reason="needs nginx, Go and root"
+    ),
+]
 
 
 @contextmanager

@@ -8,6 +8,8 @@ import pytest
 from tests.testkit.manual import all_compared
 from tests.testkit.trials.stolen_server import stolen_server
 
+pytestmark = pytest.mark.story
+
 PAUSE = 0.3  # seconds between two connections of a client; the machine is busy with other tests
 
 

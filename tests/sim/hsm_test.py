@@ -36,6 +36,7 @@ def test_runs_are_repeatable():
     assert first.trace == second.trace
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED_IN_HSM)
 def test_a_planted_bug_is_found(bug: str):
     options = {"steps": STEPS, "restores": True} if "inherited" in bug else {"steps": 30}

@@ -22,6 +22,7 @@ def test_no_copied_jwt_takes_a_host_and_no_barred_machine_gets_in():
     assert all(counts[each] for each in ("bars seen", "tokens of machines", "leaves of machines", "restore answered"))
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED_IN_MACHINES)
 def test_a_planted_bug_is_found(bug):
     assert any("barred machine" in (run(seed, parts=PLANTED_IN_MACHINES[bug]).violation or "") for seed in range(1, 40))

@@ -66,6 +66,7 @@ def test_changes_of_the_servers_break_no_invariant(seed: int):
         assert first.trace == simulate(seeded(seed), steps=STEPS, restores=True, members=True).trace
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED_IN_CHANGES)
 def test_a_planted_bug_in_changes_of_the_servers_is_found(bug: str):
     seeds = seeds_for(bug, SEEDS_PER_BUG_IN_CHANGES)
@@ -81,6 +82,7 @@ def find(bug: str) -> Report | None:
     return None
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug: str):
     report = find(bug)

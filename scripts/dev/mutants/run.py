@@ -27,7 +27,6 @@ import pytest
 from scripts.dev.mutants import plugin
 from scripts.dev.mutants.edits import Mutant, mutants_of, with_bug, with_probes
 from scripts.dev.mutants.plugin import Result
-from tests.changed import base_commit
 
 _SOURCES = "caserver/*.py"
 _FIRST_FILES = 3  # they notice most bugs, so the other files need not be imported
@@ -42,6 +41,14 @@ def git(root: Path, *words: str) -> str:
     if done.returncode != 0:
         raise SystemExit(f"scripts/mutants: git {' '.join(words)} has failed: {done.stderr.strip()}")
     return done.stdout
+
+
+def _upstream(root: Path) -> str:
+    """Return the upstream branch; without one, ``main`` or HEAD."""
+    for branch in ("@{upstream}", "main"):
+        if not subprocess.run(["git", "-C", root, "rev-parse", branch], capture_output=True, check=False).returncode:
+            return branch
+    return "HEAD"
 
 
 def _file_of(test: str) -> str:
@@ -174,7 +181,7 @@ def main(arguments: Sequence[str], root: Path) -> int:
     options, tests = parser.parse_known_args(arguments)
     if options.count < 1:
         parser.error(f"--count must be at least 1, not {options.count}")
-    base = git(root, "merge-base", "HEAD", options.base or base_commit(root)).strip()
+    base = git(root, "merge-base", "HEAD", options.base or _upstream(root)).strip()
     with tempfile.TemporaryDirectory(prefix="mutants-") as folder:
         copy = Copy(root, base, Path(folder))
         possible = list(copy.mutants())

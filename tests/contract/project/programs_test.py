@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -16,7 +17,6 @@ NEW_PROGRAM = 'mkdir -p "${new%/*}" && touch "$new" && chmod +x "$new"'
 FAKES = {
     "bin/id": 'echo "$USER_ID"',
     "bin/python": """
-[ "$2" = tests.changed ] && echo "$CHANGED" && exit
 echo "$*" >"$HOME/pytest"
 echo "pytest ran. $TEST_ADVICE" """,
     "bin/apt-cache": '[ "$2" = "$UNKNOWN" ] && echo "  Candidate: (none)" || echo "  Candidate: 1.0"',
@@ -80,7 +80,7 @@ def machine(tmp_path: Path) -> Machine:
 
 
 @pytest.mark.quick(cases=1)
-@pytest.mark.parametrize("arguments", [("all",), ("slow",), ("e2e",), ("unit", "tests/fault/")])
+@pytest.mark.parametrize("arguments", [("all",), ("slow",), ("stories",), ("e2e",), ("unit", "tests/fault/")])
 def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
     assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", *["micromamba"] * 3])
     assert (machine.home / "helper").read_text() == f"{machine.home}/scripts/no-services/invoke-rc.d\n"
@@ -101,20 +101,20 @@ def test_a_small_run_installs_nothing(machine: Machine, arguments: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "selection"),
     [
-        ("", "--half=quick EVERYTHING"),
-        ("slow", "--half=slow EVERYTHING"),
-        ("all", "EVERYTHING"),
-        ("changed", "--half=quick --whole=tests/sim/ --whole=tests/e2e/page_test.py EVERYTHING"),
-        ("acl", "--programs --half=quick tests/features/acl tests/unit/server/acl"),
-        ("all jwt", "--programs tests/features/jwt"),
-        ("unit", "--half=quick --whole=tests/unit/ tests/unit"),
-        ("jwt -k slow", "--programs -k slow --half=quick tests/features/jwt"),
+        ("", "--part=quick EVERYTHING"),
+        ("slow", "--slowest-files=25 --part=slow EVERYTHING"),
+        ("all", "--slowest-files=25 EVERYTHING"),
+        ("stories --seed=7", "--slowest-files=25 --hypothesis-seed=7 --part=stories EVERYTHING"),
+        ("acl", "--programs --part=quick tests/features/acl tests/unit/server/acl"),
+        ("all jwt", "--slowest-files=25 --programs tests/features/jwt"),
+        ("unit", "--part=quick --whole=tests/unit/ tests/unit"),
+        ("jwt -k slow", "--programs -k slow --part=quick tests/features/jwt"),
     ],
 )
 def test_the_arguments_select_the_tests(machine: Machine, arguments: str, selection: str) -> None:
     everything = "tests/fault tests/cluster tests/e2e tests/sim tests/features tests/releases tests/contract tests/unit"
 
-    machine.test(*arguments.split(), CHANGED="tests/sim/\ntests/e2e/page_test.py")
+    machine.test(*arguments.split())
 
     given = (machine.home / "pytest").read_text().strip().removeprefix("-m pytest ").rpartition("-reorder ")[2]
     assert given == selection.replace("EVERYTHING", everything)
@@ -125,9 +125,26 @@ def test_an_unknown_name_is_refused(machine: Machine) -> None:
         machine.test("jtw")
 
 
-def test_changed_takes_no_further_selection(machine: Machine) -> None:
-    with pytest.raises(AssertionError, match="leave out tests/features/jwt"):
-        machine.test("changed", "jwt")
+@pytest.mark.slow
+def test_only_the_stories_draw_new_seeds(machine: Machine) -> None:
+    def seeds(part: str) -> list[str]:
+        machine.test(part, "--no-install")
+        return re.findall(r"-seed=(\d+)", (machine.home / "pytest").read_text())
+
+    assert seeds("slow") == []
+    assert seeds("stories") != seeds("stories")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("cores", "workers"), [(1, []), (2, []), (8, ["4"])])
+def test_each_story_has_two_cores(machine: Machine, cores: int, workers: list[str]) -> None:
+    (machine.home / "bin/nproc").unlink()
+    (machine.home / "bin/nproc").write_text(f"#!/bin/sh\necho {cores}\n")
+    (machine.home / "bin/nproc").chmod(0o755)
+
+    machine.test("stories", "--no-install")
+
+    assert re.findall(r"--numprocesses=(\d+)", (machine.home / "pytest").read_text()) == workers
 
 
 def test_another_user_gets_the_commands(machine: Machine) -> None:

@@ -1,16 +1,19 @@
-"""The two halves of the tests, and the slow tests that ``scripts/test changed`` adds."""
+"""Each test is in one part, each part runs in one job, and a job names its slowest files."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
-from fnmatch import fnmatch
+from pathlib import Path
 
 import pytest
 
-from tests import changed, halves
-from tests.changed import ROOT
+from tests import parts
+from tests.conftest import LONGEST
 
+ROOT = Path(__file__).resolve().parents[3]
+WORKFLOWS = ROOT / ".github/workflows"
 SAMPLE = """
 import pytest
 def test_plain(): pass
@@ -18,41 +21,51 @@ def test_plain(): pass
 def test_slow(): pass
 @pytest.mark.program
 def test_program(): pass
+@pytest.mark.story
+@pytest.mark.program
+def test_story(): pass
 @pytest.mark.quick(cases=2)
-@pytest.mark.parametrize("case", [pytest.param(0, marks=pytest.mark.slow), 1, 2, 3])
+@pytest.mark.parametrize("case", [pytest.param(0, marks=pytest.mark.slow), 1, 2, 3, pytest.param(4, marks=pytest.mark.story)])
 def test_cases(case): pass
 """
 PLUGIN = """
-from tests import halves
-pytest_addoption = lambda parser: halves.add_options(parser)
-def pytest_configure(config): config.pluginmanager.register(halves.Halves(config))
+from tests import durations, parts
+def pytest_addoption(parser):
+    parts.add_options(parser)
+    durations.add_option(parser)
+def pytest_configure(config):
+    config.pluginmanager.register(parts.Parts(config))
+    config.pluginmanager.register(durations.Durations(config))
 """
+TIERS = ("unit", "e2e")
 QUICK = {"unit:plain", "unit:cases[1]", "unit:cases[2]", "e2e:cases[1]", "e2e:cases[2]"}
-SLOW = {f"{tier}:{name}" for tier in ("unit", "e2e") for name in ("slow", "program", "cases[0]", "cases[3]")} | {
-    "e2e:plain"
-}
+SLOW = {"e2e:plain", *(f"{tier}:{name}" for tier in TIERS for name in ("slow", "program", "cases[0]", "cases[3]"))}
+STORIES = {f"{tier}:{name}" for tier in TIERS for name in ("story", "cases[4]")}
+
+
+def printed_by_pytest(directory, files, *options):
+    for name, text in {"plugin.py": PLUGIN, **files}.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    command = [sys.executable, "-P", "-m", "pytest", "-p", "plugin", "-q", "--import-mode=importlib", *options]
+    environ = {"PYTHONPATH": f"{ROOT}:{directory}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    return subprocess.run(command, cwd=directory, env=environ, capture_output=True, text=True, check=False).stdout
 
 
 @pytest.mark.quick(cases=1)
 @pytest.mark.parametrize(
     ("options", "expected"),
     [
-        (["--half=quick"], QUICK),
-        (["--half=slow"], SLOW),
-        (["--half=quick", "--programs"], QUICK | {"unit:program", "e2e:program"}),
-        (["--half=quick", "--whole=tests/e2e/"], QUICK | {each for each in SLOW if each.startswith("e2e")}),
-        (["--half=quick", "-k", "3"], set()),
+        (["--part=quick"], QUICK),
+        (["--part=slow"], SLOW),
+        (["--part=stories"], STORIES),
+        (["--part=quick", "--programs"], QUICK | {"unit:program", "e2e:program"}),
+        (["--part=quick", "--whole=tests/e2e/"], QUICK | {each for each in SLOW | STORIES if each.startswith("e2e")}),
+        (["--part=quick", "-k", "3"], set()),
     ],
 )
-def test_each_test_is_in_one_half(tmp_path, options, expected):
-    (tmp_path / "plugin.py").write_text(PLUGIN)
-    for tier in ("unit", "e2e"):
-        (tmp_path / "tests" / tier).mkdir(parents=True)
-        (tmp_path / "tests" / tier / f"{tier}_test.py").write_text(SAMPLE)
-    command = [sys.executable, "-P", "-m", "pytest", "-p", "plugin", "--co", "-q", "--import-mode=importlib", *options]
-    environ = {"PYTHONPATH": f"{ROOT}:{tmp_path}", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-
-    printed = subprocess.run(command, cwd=tmp_path, env=environ, capture_output=True, text=True, check=False).stdout
+def test_each_test_is_in_one_part(tmp_path, options, expected):
+    printed = printed_by_pytest(tmp_path, {f"tests/{tier}/{tier}_test.py": SAMPLE for tier in TIERS}, "--co", *options)
 
     assert "deselected" in printed
     assert {
@@ -60,12 +73,19 @@ def test_each_test_is_in_one_half(tmp_path, options, expected):
     } == expected
 
 
-def test_ci_runs_each_half_once():
-    runs = [
-        line.split(" -")[0] for line in (ROOT / ".ci/run").read_text().splitlines() if line.startswith("scripts/test")
-    ]
+def test_each_part_runs_in_one_job_and_no_skip_passes():
+    jobs = (ROOT / ".ci/run").read_text() + (WORKFLOWS / "stories.yml").read_text()
 
-    assert runs == ["scripts/test", "scripts/test slow"]
+    runs = re.findall(r"^(?: +- run: )?scripts/test ?(\w*) -q --fail-on-skip", jobs, re.MULTILINE)
+
+    assert tuple(each or "quick" for each in runs) == parts.PARTS
+
+
+def test_every_action_is_pinned_by_commit():
+    actions = [each for file in WORKFLOWS.iterdir() for each in re.findall(r"uses: (\S+)", file.read_text())]
+
+    assert actions
+    assert [each for each in actions if not re.search(r"@[0-9a-f]{40}$", each)] == []
 
 
 def test_scripts_test_knows_every_tier():
@@ -75,77 +95,30 @@ def test_scripts_test_knows_every_tier():
     assert set(listed.split(",")) == tiers
 
 
-def files(*folders):
-    found = (path for folder in folders for path in (ROOT / folder).rglob("*"))
-    return [str(each.relative_to(ROOT)) for each in found if each.is_file() and each.suffix != ".pyc"]
+def test_the_longest_files_exist():
+    assert [name for name in LONGEST if not (ROOT / f"tests/{name}_test.py").exists()] == []
+
+
+COMPUTES = """
+import subprocess, sys
+CODE = "import time\\nwhile time.process_time() < 1: pass\\nprint(flush=True)\\ninput()"
+running = []
+def test_ended_child(): subprocess.run([sys.executable, "-c", CODE], input=b"\\n")
+def test_running_child():
+    running.append(subprocess.Popen([sys.executable, "-c", CODE], stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+    running[0].stdout.readline()
+"""
 
 
 @pytest.mark.slow
-def test_every_source_file_has_slow_tests():
-    sources = [each for each in files("caserver", "deploy", "scripts") if "/shipped/" not in each]
+@pytest.mark.parametrize("workers", [0, 1])
+def test_the_time_of_a_file_includes_its_children(tmp_path, workers):
+    files = {"computes_test.py": COMPUTES, "idle_test.py": "def test(): pass"}
 
-    assert [each for each in sources if not changed.matching(changed.TESTS, each)] == ["caserver/py.typed"]
+    printed = printed_by_pytest(tmp_path, files, "--slowest-files=1", "-p", "xdist.plugin", f"-n{workers}")
 
-
-def test_every_file_of_the_slow_tiers_runs_for_some_change():
-    selected = tuple(changed.slow_tests(files("caserver", "deploy", "scripts")))
-    slow = [each for each in files(*halves.SLOW_TIERS) if each.endswith("_test.py")]
-
-    assert [each for each in slow if not each.startswith(selected)] == []
-
-
-@pytest.mark.slow
-def test_no_row_is_stale():
-    present = [*files("caserver", "configs", "deploy", "scripts", "tests"), *(each.name for each in ROOT.iterdir())]
-    sources = [pattern for row in (*changed.TESTS, *changed.TRIALS) for pattern in row.split()]
-    tests = {pattern for row in changed.TESTS.values() for pattern in row.split()}
-
-    assert [pattern for pattern in sources if not any(fnmatch(each, pattern) for each in present)] == []
-    assert [pattern for pattern in tests if not any((ROOT / "tests").glob(pattern))] == []
-
-
-@pytest.mark.quick(cases=3)
-@pytest.mark.parametrize(
-    ("file", "needed", "spared"),
-    [
-        ("caserver/server/raft/engine.py", "tests/sim/simulator_test.py", "tests/e2e/page_test.py"),
-        ("caserver/host/signer/watch.py", "tests/sim/mesh/pods/", "tests/sim/simulator_test.py"),
-        ("caserver/pki/paths.py", "tests/contract/pki/verifiers_test.py", "tests/cluster/acl_test.py"),
-        ("caserver/cli/setup/install.py", "tests/contract/cli/", "tests/sim/simulator_test.py"),
-        ("caserver/cli/released/revoke.py", "tests/features/revocation/", "tests/sim/simulator_test.py"),
-        ("caserver/common/former_sentences/notes.py", "tests/cluster/upgrade_test.py", "tests/e2e/page_test.py"),
-        ("caserver/server/api/documents/acl.py", "tests/contract/project/answer_types_test.py", "tests/unit/cli/"),
-        ("tests/conftest.py", "tests/e2e/", "tests/levels/"),
-        ("tests/e2e/page_test.py", "tests/e2e/page_test.py", "tests/e2e/story_test.py"),
-        ("tests/testkit/trials/drill_site.py", "tests/fault/drill_test.py", "tests/e2e/page_test.py"),
-    ],
-)
-def test_a_change_selects_its_slow_tests(file, needed, spared):
-    selected = changed.slow_tests([file])
-
-    assert (needed in selected, spared in selected) == (True, False)
-
-
-@pytest.mark.slow
-def test_a_deleted_test_selects_nothing():
-    assert changed.slow_tests(["tests/e2e/gone_test.py", ".gitignore"]) == []
-
-
-@pytest.mark.slow
-def test_committed_edited_moved_and_new_files_are_changed(tmp_path):
-    def git(*words):
-        subprocess.run(["git", "-c", "user.name=a", "-c", "user.email=a@example.com", *words], cwd=tmp_path, check=True)
-
-    git("init", "-q", "-b", "main")
-    for name in ("same", "committed", "edited", "moved"):
-        (tmp_path / name).write_text(name)
-    git("add", ".")
-    git("commit", "-qm", "first")
-    git("switch", "-qc", "work")
-    (tmp_path / "committed").write_text("")
-    git("mv", "moved", "moved here")
-    git("commit", "-qam", "second")
-    (tmp_path / "edited").write_text("")
-    (tmp_path / "new").write_text("")
-
-    assert changed.changed_files(tmp_path) == {"committed", "edited", "moved", "moved here", "new"}
+    rows = re.findall(r"^ +(\d+) s +(\d+) s  (.*)", printed, re.MULTILINE)
+    assert [(int(elapsed) >= 2, int(processor) >= 2, name) for elapsed, processor, name in rows] == [
+        (True, True, "computes_test.py"),
+        (True, True, "all 2 files"),
+    ]

@@ -95,6 +95,5 @@ def test_without_the_option_skips_only_bring_advice(tmp_path: Path) -> None:
     assert (status, lines[-2]) == (0, "get a disk")
 
 
-def test_the_option_is_active_in_this_project_and_in_ci(request: pytest.FixtureRequest) -> None:
+def test_the_option_is_active_in_this_project(request: pytest.FixtureRequest) -> None:
     assert "Skips" in {type(plugin).__name__ for plugin in request.config.pluginmanager.get_plugins()}
-    assert "\nscripts/test -q --fail-on-skip " in (ROOT / ".ci/run").read_text()

@@ -14,7 +14,7 @@ from tests.features.search.events import EVENTS
 class Situation:
     story: tuple  # that leads to it
     events: tuple
-    quick: int = 0  # depth in the quick half of the tests
+    quick: int = 0  # depth in the quick tests
     slow: int = 0
     level: int = HIGHEST_LEVEL
 

@@ -102,6 +102,7 @@ def test_ready_names_the_repair_of_a_root_from_the_past():
     assert (report.violation, report.counts["ready names rotate"]) == ("", 1)
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", [each for each in PLANTED if each not in OF_REVOKE])
 def test_a_planted_bug_is_found(bug):
     plan, invariant = FOUND[bug]

@@ -57,6 +57,7 @@ FOUND = {
 }
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", OF_REVOKE)
 def test_a_planted_bug_is_found(bug):
     plan, invariant = FOUND[bug]

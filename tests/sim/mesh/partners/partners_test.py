@@ -66,6 +66,7 @@ def test_new_clusters_on_both_sides_bring_back_no_withdrawn_root():
     assert simulate(story(*zip(east, west, strict=True))).violation == ""
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
     plans, invariant = FOUND[bug]

@@ -49,6 +49,7 @@ def test_weeks_of_faults_and_changes():
     assert report.counts["checked: pods accepted"] > 1000
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found_and_without_it_no_pod_needs_an_exemption(bug):
     plan, invariant = FOUND[bug]

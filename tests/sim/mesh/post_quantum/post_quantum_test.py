@@ -24,6 +24,7 @@ def test_a_seed_keeps_the_invariants_and_always_gives_the_same_trace():
     assert first.counts["checked: unannounced"] > 0
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
     plan = MLDSAPlan(1, [Episode(change=mldsa_leaves, seconds=0)], libraries={"web": Library.BOASTING})

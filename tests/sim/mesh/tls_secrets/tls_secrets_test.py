@@ -22,6 +22,7 @@ def test_faults_during_changes():
     assert report.counts["checked: unharmed"] > 1000
 
 
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
     episode, invariants = FOUND[bug]
