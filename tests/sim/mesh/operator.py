@@ -194,8 +194,12 @@ class Operator:
 
     def lasting_faults(self) -> list[str]:
         """Return the findings about servers and signing. After the faults have ended, no server may show one."""
-        findings = [found for name in NAMES for found in self.call("GET", _CHECKS, at=name).json()["Findings"]]
-        return [found["Result"] for found in findings if has_grace(found["Code"]) or found["Name"] == SIGNING]
+        return [
+            f"{name} shows: {found['Result']}"
+            for name in NAMES
+            for found in self.call("GET", _CHECKS, at=name).json()["Findings"]
+            if has_grace(found["Code"]) or found["Name"] == SIGNING
+        ]
 
     def follow_agents(self) -> bool:
         """Run the commands that an agent names; return whether one does.

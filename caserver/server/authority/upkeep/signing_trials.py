@@ -23,11 +23,11 @@ from caserver.server.authority.upkeep.provider_health import Ability, ProviderHe
 from caserver.server.providers.ports import TRIAL_INTERVAL, Provider, TrialResult
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
-from caserver.server.state.stored.model import HOUR, CAState, Index
+from caserver.server.state.stored.model import CAState, Index
 
 TIMEOUT = 5.0  # seconds for one trial
 PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
-RETRY = 2.0  # seconds after a failed trial
+RETRY = 2.0  # seconds after a trial that has failed, or had to wait
 LATE_RETRY = 15.0  # the same, once trials have failed for ``TRIAL_INTERVAL``
 
 _log = structlog.get_logger("caserver.authority.signing_trials")
@@ -68,6 +68,7 @@ class SigningTrials:
         self._warnings = Symptoms(clock)
         self._running: asyncio.Task[None] | None = None
         self._asked_at = -inf  # monotonic
+        self._planned_at = -inf  # monotonic time of the next regular trial, while ``run`` waits for it
         # An external provider keeps its session. So neither a trial nor an election costs another login.
         self._kept: tuple[_Subject, Provider] | None = None
 
@@ -103,7 +104,9 @@ class SigningTrials:
                 await self._clock.sleep(PAUSE_MIN)
                 subject = _subject(self._log.state, self._log.leadership)
                 self._health.doubt.clear()
+                self._planned_at = -inf
                 await shielded(self._start())
+                self._planned_at = self._clock.monotonic() + self._pause()
                 await wait_at_most(self._clock, self._pause() - PAUSE_MIN, self._occasion(subject))
         finally:
             if self._running is not None:
@@ -164,18 +167,25 @@ class SigningTrials:
     async def _as_leader(self, subject: _Subject) -> TrialResult:
         issuer = self._keys.issuer(self._log.state)
         try:
-            now = epoch_seconds(self._clock)
-            if self._guard.fault() or now < issuer.not_before:
-                return TrialResult(unchecked="the clock of this server may be wrong")
-            if now >= issuer.not_after:
-                return TrialResult(unchecked="the issuing certificate has expired", try_again_in=HOUR)
+            if obstacle := self._obstacle(issuer):
+                return TrialResult(unchecked=obstacle, try_again_in=RETRY)
             if self._reach.problem:  # it repeats its own signature, and reports the cause
                 return TrialResult(try_again_in=LATE_RETRY)
-            if not self._reach.key_made_ago:
-                return TrialResult(unchecked="the device is making a key", try_again_in=RETRY)
             return await issuer.provider.run_trial(partial(self._sign, issuer))
         finally:
             self._keep(subject, issuer)
+
+    def _obstacle(self, issuer: Issuer) -> str:
+        """Return why the leader's trial must wait; empty if it can run. This costs no request to the provider.
+
+        Each obstacle can end at any moment without an event. That includes an expiry, because the clock may be set back.
+        """
+        now = epoch_seconds(self._clock)
+        if self._guard.fault() or now < issuer.not_before:
+            return "the clock of this server may be wrong"
+        if now >= issuer.not_after:
+            return "the issuing certificate has expired"
+        return "" if self._reach.problem or self._reach.key_made_ago else "the device is making a key"
 
     async def _as_follower(self, subject: _Subject) -> TrialResult:
         if self._kept is not None and self._kept[0] == subject:
@@ -193,10 +203,11 @@ class SigningTrials:
     def _note(self, result: TrialResult) -> None:
         if result.failure and not self._latest.failure:
             self._failing_since = self._clock.monotonic()
-            self._health.doubt.set()  # after the trial of a caller, the loop must go on
             _log.warning("a trial shows that this server cannot sign", error=result.failure)
         elif self._latest.failure and not result.failure:
             _log.info("trials of the CA provider no longer fail")
         self._latest = result
+        if self._clock.monotonic() + self._pause() < self._planned_at - PAUSE_MIN:
+            self._health.doubt.set()  # the trial of a caller needs an earlier repetition than ``run`` has planned
         node = self._log.leadership.node
         self._warnings.update((code, f"{node}: {reason}") for code, reason in result.warnings)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
+from caserver.server.authority.clock_guard import STEADY
 from caserver.server.authority.upkeep.provider_health import Ability
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.external import FakeVault
@@ -144,3 +145,31 @@ async def test_a_failed_trial_of_a_caller_is_repeated_without_it(node: Node) -> 
     control(node).failures.clear()
     await node.clock.advance(3)
     assert node.authority.ability == ABLE
+
+
+@pytest.mark.parametrize("by_caller", [True, False])
+async def test_a_wrong_clock_prevents_trials_only_until_it_is_steady(node: Node, *, by_caller: bool) -> None:
+    node.authority.clock_guard.fault()
+    node.clock.set_wall(3600)
+    if by_caller:
+        await node.authority.try_signing()
+    else:
+        node.log.step_down()
+        await node.clock.advance(2)
+        node.log.become_leader()
+    await node.clock.advance(2)
+    assert node.authority.ability.unchecked == "the clock of this server may be wrong"
+    await node.clock.advance(STEADY)
+    assert node.authority.ability == ABLE
+
+
+async def test_an_issuer_that_has_expired_only_by_a_wrong_clock_is_tried_after_the_correction() -> None:
+    async with leading_node() as node:
+        ahead = node.state.active_root.not_after - node.clock.now().timestamp() + 1
+        node.clock.set_wall(ahead)
+        node.authority.clock_guard.fault()
+        await node.clock.advance(STEADY + 2)
+        assert (await node.authority.try_signing()).unchecked == "the issuing certificate has expired"
+        node.clock.set_wall(-ahead)
+        await node.clock.advance(STEADY + 5)
+        assert node.authority.ability == ABLE
