@@ -166,6 +166,23 @@ async def test_a_cut_link_leaves_the_bundle_and_shows_on_both_sides_until_it_is_
     assert (us.foreign_roots, await us.problems(), await eu.problems()) == (eu.roots, {}, {})
 
 
+async def test_a_restore_hides_no_failing_link_and_a_later_term_inherits_no_failure(net):
+    us, _ = await net.pair()
+    backup = await us.backup()
+    net.cut.add("eu.test")
+    await net.clock.advance(FAILING_FOR + 2 * ROUND_TRIP)
+
+    await us.restore(backup)
+    await net.clock.advance(1)
+    assert "PartnerBundleStale" in await us.problems()
+
+    us.world.log.step_down()
+    await net.clock.advance(1)
+    us.world.log.become_leader()
+    await net.clock.advance(1)
+    assert await us.problems() == {}
+
+
 async def test_a_new_leader_goes_on_fetching_and_a_follower_does_not(net):
     us, eu = await net.pair()
     us.world.log.step_down()

@@ -81,17 +81,21 @@ class Refresh:
     def __init__(self, log: Log, *, download: Download, clock: Clock, entropy: Entropy) -> None:
         self._log, self._download, self._clock, self._entropy = log, download, clock, entropy
         self._progress: dict[_Key, _Progress] = {}
+        self._term = 0  # of the progress
         self.handlers: Handlers = {ReadPartners: self._read}
 
     async def run(self) -> None:
-        """Follow the partners until the term ends, which cancels this."""
+        """Follow the partners until cancelled. A restore starts this again, and must not hide a failing link."""
+        if self._term != self._log.leadership.term:
+            self._term, self._progress = self._log.leadership.term, {}
         try:
             while True:
                 keys = _followed(self._log.state, self._log.leadership)
                 self._progress = {key: self._progress.get(key) or self._begin() for key in keys}
                 await first(self._log.changed(_followed, keys), *map(self._follow, keys))
         finally:
-            self._progress = {}
+            if not self._log.leadership.is_leader:
+                self._progress = {}
 
     def problems(self, *, named: bool) -> tuple[tuple[str, str], ...]:
         """Return code and reason of each problem; only operators may read ``named`` ones."""
