@@ -12,7 +12,7 @@ from typing import Any
 
 from caserver.errors import Corrupt
 from caserver.server.raft.entries import Entry, control
-from caserver.server.raft.ports import Seals, StateMachine
+from caserver.server.raft.ports import KeyReport, Seals, StateMachine
 from caserver.server.raft.seam import Core
 from caserver.server.raft.storage import snapshot_file
 from caserver.server.raft.storage.journal import Journal
@@ -74,6 +74,8 @@ class Compaction:
         self._secret_erased = False  # from the state, but no snapshot without it has begun
         self.draft: Draft | None = None  # the engine's driver advances and writes it
         self.stored_keys: frozenset[str] = frozenset()  # keys that sealed secrets in the stored snapshot
+        self.erased_at = 0  # index of the latest entry that removed a secret from the state
+        self._left_at: dict[str, int] = {}  # by key: index of the entry after which the state no longer used it
 
     @property
     def writing(self) -> bool:
@@ -86,12 +88,22 @@ class Compaction:
         index = max(self._hashes, default=0)
         return index, self._hashes.get(index, "")
 
+    def completed(self, report: KeyReport, snapshot_index: int) -> KeyReport:
+        """Add the keys that left the state after a server's newest snapshot, because its log has them or will get them.
+
+        A report is up to some seconds old, and a restore brings a former key back for a shorter time. Without this, an
+        operator would be told to remove a secret that the server needs for its next start.
+        """
+        later = {key for key, index in self._left_at.items() if index > snapshot_index}
+        return KeyReport(report.held, tuple(sorted(later.union(report.stored)))) if later else report
+
     # -- making
 
     def applied(self, index: int, before: object, after: object) -> None:
         """An entry changed the state: begin a snapshot if it is time, or if the log must forget a secret."""
         if before is not after and self._seals.erased(before, after):
-            self._secret_erased = True
+            self._secret_erased, self.erased_at = True, index
+            self._left_at |= dict.fromkeys(self._seals.of_state(before) - self._seals.of_state(after), index)
         if index % self._interval == 0 or self._secret_erased:
             self._begin(index)
 

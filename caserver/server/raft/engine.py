@@ -45,6 +45,7 @@ from caserver.server.raft.peers import Outbox, PeerView, is_majority
 from caserver.server.raft.ports import (
     ChangeOutcome,
     Committed,
+    KeyReport,
     Leadership,
     Marker,
     NotCommitted,
@@ -430,7 +431,8 @@ class Engine:
     def leadership_key(self) -> Hashable:
         """Changes whenever ``leadership`` changes in more than its times; cheaper to compute."""
         members, has_lease = self.members, self._clock.monotonic() < self._reads.fresh_until()
-        return self._leader(), members.stage, members.changes, members.keys, self._transfer is None, has_lease
+        keys = members.keys, self.compaction.erased_at
+        return self._leader(), members.stage, members.changes, keys, self._transfer is None, has_lease
 
     def _leader(self) -> tuple[str | None, int, bool]:
         """The known leader, the term, and whether this server leads."""
@@ -444,7 +446,6 @@ class Engine:
         further, nearer = members.clock_offsets()
         listed = {peer: self._peers[peer] for peer in members.others}
         addresses = {name: members.addresses.of(name) for name in (self._node, *self._shown_peers())}
-        keys = {peer: view.keys for peer, view in listed.items() if view.keys is not None}
         sure = self._transfer is None and self._transferred_term != term  # no peer was asked to take over
         releases = self._releases()
         conflicts = {name: each.conflict for name, each in releases.items() if each.conflict}
@@ -467,10 +468,15 @@ class Engine:
             list_index=members.configuration.index,
             silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in listed.items()},
             obstacle=obstacle(members),
-            keys=keys if members.keys is None else keys | {self._node: members.keys},
+            keys=self._key_reports(),
             releases=releases,
             excluded="" if is_majority(listed.keys() - conflicts, listed) else min(conflicts.values()),
         )
+
+    def _key_reports(self) -> dict[str, KeyReport]:
+        known = {peer: (self._peers[peer].keys, self._peers[peer].snapshot_index) for peer in self.members.others}
+        known[self._node] = self.members.keys, self.compaction.newest[0]
+        return {name: self.compaction.completed(keys, at) for name, (keys, at) in known.items() if keys is not None}
 
     def _shown_peers(self) -> list[str]:
         return sorted(peer for peer, view in self._peers.items() if view.linked or peer in self.members.others)

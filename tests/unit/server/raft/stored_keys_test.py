@@ -188,6 +188,31 @@ def test_every_server_knows_the_keys_of_the_others() -> None:
     assert lab["A"].engine.leadership().keys == {"A": report, "B": report}
 
 
+@pytest.mark.parametrize("late", "AB")
+def test_a_key_that_came_and_went_between_two_reports_counts_until_the_next_snapshot(late: str) -> None:
+    """A restore brings a former key back, and the leader reseals the state at once."""
+    lab = Lab("ABC")
+    lab.elect("A")
+    for node in lab.nodes.values():
+        keys_of(node).update()
+        node.engine.compaction._seals = Seals(in_command, in_state, lambda a, b: bool(in_state(a) - in_state(b)))
+    lab.run(2.5)
+
+    def having_old() -> set[str]:
+        return {name for name, report in lab["A"].engine.leadership().keys.items() if OLD in report.stored}
+
+    commit(lab, lab["A"], f"sealed:{OLD}", f"sealed:{NEW}")
+    assert having_old() == {"A", "B", "C"}
+    lab.run(0.2)
+    for name in {*"ABC"} - {late}:
+        lab[name].compact()
+    lab.run(2.5)
+    assert having_old() == {late}
+    lab[late].compact()
+    lab.run(2.5)
+    assert having_old() == set()
+
+
 def test_the_keys_of_a_disconnected_peer_are_forgotten() -> None:
     lab = Lab("ABC")
     lab.elect("A")
