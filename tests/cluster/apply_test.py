@@ -24,7 +24,7 @@ def test_the_guide(tmp_path):
         region.init({f"ca{number}": f"127.0.0.{number}" for number in (1, 2, 3)}).wait_ready()
         codes = []
         for command in steps("guides/apply.md"):
-            code, printed = region.attempt(f"{{ {command}\n}}", within=60)
+            code, printed = region.attempt(f"{{ {command}\n}}")
             compare(command, printed)
             codes.append(code)
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from tests.testkit.judges.leaks import ANY_KEY, files_in, leaks
 from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, Node, run_cli, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 
@@ -123,7 +124,7 @@ def test_a_missing_directory_is_reported_at_the_start(tmp_path: Path) -> None:
         cluster.start()
         (node,) = cluster
         assert node.process is not None
-        assert node.process.wait(timeout=60) == 1
+        assert node.process.wait(timeout=HANG_LIMIT) == 1
         assert "this directory does not exist; create it" in node.log
 
 

@@ -13,8 +13,9 @@ from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import AddServer, ChangeAnswer, Committed, RemoveServer, Verdict
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back
-from tests.testkit.rigs.links import WITHIN, until
+from tests.testkit.rigs.links import until
 from tests.testkit.rigs.raftlab import KEYRING, Register
+from tests.testkit.waiting import HANG_LIMIT
 
 
 class Servers:
@@ -40,7 +41,7 @@ class Servers:
         return next(each for each in self.nodes.values() if each.leadership.is_leader)
 
     async def change(self, change):
-        async with asyncio.timeout(WITHIN):
+        async with asyncio.timeout(HANG_LIMIT):
             while True:
                 outcome = await (await self.leader()).change_servers(change)
                 if isinstance(outcome, ChangeAnswer) and outcome.verdict in {Verdict.CHANGED, Verdict.UNCHANGED}:
@@ -74,7 +75,7 @@ async def test_peer_blocks_are_a_first_contact_and_never_a_list(servers):
     await servers.stop(other)
     replaced = await servers.start(other, [other, follower], directory="new disk", rejoin=True)
     await until(lambda: replaced.leadership.is_voter and all(replaced.leadership.peers.values()))
-    async with asyncio.timeout(WITHIN):
+    async with asyncio.timeout(HANG_LIMIT):
         while not replaced.leadership.is_leader:
             await (await servers.leader()).transfer_leadership(other)
     assert replaced.leadership.servers == ["a", "b", "c"]

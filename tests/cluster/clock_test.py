@@ -16,9 +16,9 @@ from caserver.server.operations.cluster import ReadServers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.stored.model import CAState
 from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
+from tests.testkit.waiting import HANG_LIMIT
 
 DAY = 24 * 3600.0
-REPORTED = 60.0  # seconds until a server knows the clocks of the others
 
 
 @asynccontextmanager
@@ -31,7 +31,7 @@ async def a_cluster() -> AsyncIterator[tuple[InProcessCluster, Member, list[Memb
 
 
 async def until_reported(member: Member, *, reported: bool = True) -> None:
-    async with asyncio.timeout(REPORTED):
+    async with asyncio.timeout(HANG_LIMIT):
         while ("ClockSkew" in dict(member.authority.degraded)) != reported:  # noqa: ASYNC110  # each evaluation reads the clock
             await asyncio.sleep(0.05)
 
@@ -98,7 +98,7 @@ async def test_a_follower_with_a_wrong_clock_reports_it_and_the_leader_signs() -
 
 
 async def wrong_clocks(member, *, count):
-    async with asyncio.timeout(REPORTED):
+    async with asyncio.timeout(HANG_LIMIT):
         while True:  # no event tells that a clock was reported
             problems = (await member.execute(ReadServers())).problems
             if len(found := [reason for code, reason in problems if code == "ClockSkew"]) == count:
@@ -122,7 +122,7 @@ async def test_every_server_names_a_follower_with_a_wrong_clock(seconds):
 async def test_a_leader_with_a_wrong_clock_blames_no_follower():
     async with a_cluster() as (_, leader, _):
         leader.set_wall(DAY)
-        async with asyncio.timeout(REPORTED):
+        async with asyncio.timeout(HANG_LIMIT):
             while (await leader.raft.status()).leadership.clock_outvoted < DAY / 2:  # noqa: ASYNC110 - as above
                 await asyncio.sleep(0.05)
 

@@ -10,7 +10,8 @@ import pytest
 from caserver.errors import PermissionDenied
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.ca import ChangeDenial
-from tests.testkit.rigs.in_process import WITHIN, Member, in_process_cluster
+from tests.testkit.rigs.in_process import Member, in_process_cluster
+from tests.testkit.waiting import HANG_LIMIT
 
 
 async def test_every_server_deletes_the_cached_key_of_a_denied_service() -> None:
@@ -39,10 +40,10 @@ async def waiting_reader(member: Member, service: str) -> Awaitable[object]:
     cache, blocked = member.server.node.leaf_cache, asyncio.Event()
     index = (await cache.leaf(Caller(), service)).index
     reader = asyncio.create_task(cache.leaf(Caller(), service, after=index, on_block=blocked.set))
-    await asyncio.wait_for(blocked.wait(), WITHIN)
+    await asyncio.wait_for(blocked.wait(), HANG_LIMIT)
     return reader
 
 
 async def refused(read: Awaitable[object]) -> None:
     with pytest.raises(PermissionDenied, match="caserver connect ca allow"):
-        await asyncio.wait_for(read, WITHIN)
+        await asyncio.wait_for(read, HANG_LIMIT)

@@ -17,6 +17,7 @@ import pytest
 
 from tests.testkit.builders.web_certs import Pair, WebCA, client_context, served_names
 from tests.testkit.processes.cluster import LOOPBACK, Cluster, Node, Reply, free_ports, run_cli, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 RELOADS = 10
 LEAF = "/v1/agent/connect/ca/leaf/web"
@@ -55,7 +56,7 @@ class Edge:
 
     def connected(self, *, ca: Path | None = None, identity: Pair | None = None) -> ssl.SSLSocket:
         """Open a TLS connection."""
-        plain = socket.create_connection((LOOPBACK, self.https_port), timeout=30)
+        plain = socket.create_connection((LOOPBACK, self.https_port), timeout=HANG_LIMIT)
         return client_context(ca, identity or self.client).wrap_socket(plain, server_hostname="localhost")
 
     def served(self) -> list[str]:
@@ -101,7 +102,7 @@ def test_https_requires_a_client_certificate_of_the_ca(edge: Edge) -> None:
         leaf = asked(connection, LEAF)
     refused = []
     for identity in (None, foreign):
-        plain = socket.create_connection((LOOPBACK, edge.https_port), timeout=30)
+        plain = socket.create_connection((LOOPBACK, edge.https_port), timeout=HANG_LIMIT)
         # With TLS 1.3 a client learns only from its first read that its certificate was rejected.
         with client_context(edge.ca.file, identity).wrap_socket(plain, server_hostname="localhost") as connection:
             try:
@@ -134,7 +135,7 @@ def test_a_unix_socket_has_its_mode_and_is_removed_at_the_end(edge: Edge) -> Non
     assert edge.node.process is not None
     edge.node.process.send_signal(signal.SIGINT)
 
-    assert edge.node.process.wait(timeout=30) == 0
+    assert edge.node.process.wait(timeout=HANG_LIMIT) == 0
     assert mode == 0o660
     assert cli.returncode == 0, cli.stderr
     assert not edge.socket_path.exists()

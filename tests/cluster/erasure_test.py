@@ -25,11 +25,11 @@ from caserver.server.state.stored.commands import (
 from caserver.server.state.stored.model import CAState, Index, RootID, StoredConfiguration
 from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.builders.states import CLUSTER_ID, DAY, HMAC_KEY, NOW, ROOT_IDS, new_root, stored
+from tests.testkit.waiting import HANG_LIMIT
 
 Node = RaftThread[Command, CAState, Result]
 NAMES = ("a", "b", "c")
 MULTIPLIER = 4  # prevents elections on a busy machine
-WITHIN = 60.0  # seconds; enough for a busy machine
 ROOT_KEY, ABORTED_KEY = b"sealed key of the first root", b"sealed key of an aborted change"
 
 
@@ -65,7 +65,7 @@ async def started(directory: Path) -> list[Node]:
 
 async def leader_of(nodes: list[Node]) -> Node:
     waits = {asyncio.ensure_future(node.changed(_leads, seen=False)): node for node in nodes}
-    done, waiting = await asyncio.wait(waits, timeout=WITHIN, return_when=asyncio.FIRST_COMPLETED)
+    done, waiting = await asyncio.wait(waits, timeout=HANG_LIMIT, return_when=asyncio.FIRST_COMPLETED)
     for each in waiting:
         each.cancel()
     return waits[done.pop()]
@@ -87,7 +87,7 @@ def contents(file: Path) -> bytes:
 
 async def held_by(directory: Path, sealed: bytes, names: set[str]) -> None:
     """Wait until the files of exactly these servers contain a sealed value."""
-    async with asyncio.timeout(WITHIN):
+    async with asyncio.timeout(HANG_LIMIT):
         while holders(directory, sealed) != names:  # noqa: ASYNC110  # there is no event for files
             await asyncio.sleep(0.05)
 

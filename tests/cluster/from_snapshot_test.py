@@ -10,6 +10,7 @@ from caserver.server.keys.keyring import Keyring, decode_secret
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import Cluster, run_cli
 from tests.testkit.processes.snapshots import OTHER_SECRET, SECRET, roots, saved
+from tests.testkit.waiting import HANG_LIMIT
 
 SINGLE = {"cluster_secret": SECRET}
 
@@ -65,7 +66,7 @@ def test_a_server_that_lost_its_disk_again_does_not_vote_with_the_snapshot(tmp_p
         lost.wipe()
 
         cluster.start(lost)
-        assert (lost.process.wait(30), "start it with -rejoin" in lost.log) == (1, True)
+        assert (lost.process.wait(HANG_LIMIT), "start it with -rejoin" in lost.log) == (1, True)
 
         lost.extra = (*lost.extra, "-rejoin")
         cluster.start(lost)

@@ -17,8 +17,6 @@ from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.traffic.moving import FromInit
 from tests.testkit.trials.stolen_server import Admin
 
-pytestmark = pytest.mark.timeout(300)
-
 LOGIN = ("create-the-auth-method", "bind-accounts-to-services", "check", "the-way-back")
 
 

@@ -18,9 +18,10 @@ from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.testkit.processes.cluster import ENDS_WITHIN, Cluster, Node, keygen, wait_for
+from tests.testkit.processes.cluster import Cluster, Node, keygen, wait_for
 from tests.testkit.processes.secret_change import Load, list_secrets
 from tests.testkit.programs import openssl
+from tests.testkit.waiting import HANG_LIMIT
 
 PAUSE_MAX = 15.0  # seconds without a signature on a busy machine; half a second is normal
 
@@ -73,7 +74,7 @@ def start_and_end(cluster: Cluster, node: Node) -> int:
     """Start a server that cannot run, and return its exit code."""
     cluster.start(node)
     assert node.process is not None
-    return node.process.wait(timeout=ENDS_WITHIN)
+    return node.process.wait(timeout=HANG_LIMIT)
 
 
 def printed(capsys, node: Node, *words: str) -> str:

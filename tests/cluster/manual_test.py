@@ -13,9 +13,10 @@ from pathlib import Path
 import pytest
 
 from tests.testkit.manual import all_compared, blocks, compare, steps
-from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT, Cluster, run_cli, wait_for
+from tests.testkit.processes.cluster import ROOT, Cluster, run_cli, wait_for
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.vault_programs import IN_A_CLUSTER
+from tests.testkit.waiting import HANG_LIMIT
 
 BOOTSTRAP, ENABLE = blocks("reference/access-control.md#turn-acls-on")
 TOKEN = [*steps("guides/tokens.md#create-a-token"), steps("guides/tokens.md#check")[0]]
@@ -35,7 +36,7 @@ def run(script: str, directory: Path, **environ: str) -> str:
         env={**os.environ, "PATH": f"{directory}:{os.environ['PATH']}", "PYTHONPATH": str(ROOT), **environ},
         capture_output=True,
         text=True,
-        timeout=ENDS_WITHIN,
+        timeout=HANG_LIMIT,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr

@@ -16,6 +16,7 @@ from caserver.server.keys.raft_keys import RaftKeys
 from caserver.server.raft.ports import Committed, Leadership, NotCommitted, Seals
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from tests.testkit.rigs.raftlab import Register, corrupting
+from tests.testkit.waiting import HANG_LIMIT
 
 Thread = RaftThread[str, tuple[str, ...], int]
 State = tuple[str, ...]
@@ -72,7 +73,7 @@ class Cluster:
         await asyncio.gather(*(self.start(name) for name in self.addresses))
 
     async def leader(self) -> Thread:
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(HANG_LIMIT):
             while True:
                 for node in self.nodes.values():
                     if node.leadership.is_leader:
@@ -97,7 +98,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
 
 
 async def _until_last(node: Thread, command: str) -> None:
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         while node.state[-1:] != (command,):
             await node.changed(_last, node.state[-1] if node.state else None)
 
@@ -109,7 +110,7 @@ async def test_three_servers_elect_commit_and_agree(cluster: Cluster):
     assert sorted(each.result for each in outcomes if isinstance(each, Committed)) == list(range(1, 101))
     await leader.barrier()
     for node in cluster.nodes.values():
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_LIMIT):
             while len(node.state) < 100:
                 await node.changed(_length, len(node.state))
         assert node.state == leader.state
@@ -166,15 +167,15 @@ async def test_a_wiped_server_needs_rejoin(cluster: Cluster, tmp_path: Path):
     for file in (tmp_path / name).iterdir():
         file.unlink()
     wiped = await cluster.start(name)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         with pytest.raises(Corrupt, match="-rejoin"):
             await wiped.fatal
     await cluster.stop(name)
     back = await cluster.start(name, rejoin=True)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         await back.changed(_is_voter, seen=False)
     await cluster.stop(next(each for each in cluster.nodes if each not in {name, leader.leadership.node}))
-    async with asyncio.timeout(10):  # a leader that has not heard the new voter yet steps down first
+    async with asyncio.timeout(HANG_LIMIT):  # a leader that has not heard the new voter yet steps down first
         outcome: object = None
         while not isinstance(outcome, Committed):
             outcome = await (await cluster.leader()).propose("with the one that came back")
@@ -188,7 +189,7 @@ async def test_a_failing_apply_ends_the_thread_with_the_reason(cluster: Cluster)
     leader = await cluster.leader()
     await leader.propose("poison", deadline=1.0)
     a = cluster.nodes["a"]
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(HANG_LIMIT):
         with pytest.raises(Corrupt, match="cannot read this"):
             await a.fatal
     assert not a.leadership.is_leader
@@ -292,7 +293,7 @@ async def test_a_server_without_the_key_of_a_stored_secret_does_not_start(tmp_pa
 
     changing = node(new, old)
     await changing.start()
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         while changing.leadership.keys["a"].stored:  # noqa: ASYNC110  # reports make no notice
             await asyncio.sleep(0.05)
     await changing.stop()

@@ -7,9 +7,10 @@ from pathlib import Path
 
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import files_in, leaks
-from tests.testkit.processes.cluster import ANSWERS_WITHIN, Cluster, Node, run_cli, wait_for
+from tests.testkit.processes.cluster import Cluster, Node, run_cli, wait_for
 from tests.testkit.processes.recovery import exported, import_everywhere, imported, stop, told
 from tests.testkit.programs import openssl
+from tests.testkit.waiting import HANG_LIMIT
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 
@@ -71,7 +72,7 @@ def test_a_lost_majority_is_recovered_from_the_survivor_only_with_the_flag(tmp_p
         cluster.start()
         for node in cluster:
             wait_for(f"{node.name} to answer", partial(node.try_get, "/v1/status/live"))
-        assert survivor.put("/v1/connect/ca/configuration", {"Provider": "consul"}, timeout=ANSWERS_WITHIN).status in (
+        assert survivor.put("/v1/connect/ca/configuration", {"Provider": "consul"}, timeout=HANG_LIMIT).status in (
             500,
             503,
         )

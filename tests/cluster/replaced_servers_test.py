@@ -14,8 +14,9 @@ from caserver.cli.manual.help import SHIPPED
 from caserver.client import Client, ClientSettings
 from caserver.client.join_file import read_join
 from tests.testkit.cli.init_folders import PORTS, sourced
-from tests.testkit.processes.cluster import ENDS_WITHIN, agent_command, dies_with_us, free_ports, wait_for
+from tests.testkit.processes.cluster import agent_command, dies_with_us, free_ports, wait_for
 from tests.testkit.processes.workload_agent import host
+from tests.testkit.waiting import HANG_LIMIT
 
 
 class Site:
@@ -55,7 +56,7 @@ class Site:
     def remove(self, number):
         process = self.servers.pop(number)
         assert self.admin("operator", "raft", "remove-peer", f"-id=ca{number}") == 0
-        assert process.wait(ENDS_WITHIN) == 0
+        assert process.wait(HANG_LIMIT) == 0
 
 
 @pytest.fixture
@@ -112,6 +113,6 @@ def test_a_joined_host_survives_the_replacement_of_all_servers_and_a_restart(sit
     roots = [each / "web/roots.pem" for each in (following, unwritable)]
     wait_for("the new root", lambda: all(each.read_text().count("BEGIN") == 2 for each in roots) or None)
 
-    code = site.start(1).wait(ENDS_WITHIN)
+    code = site.start(1).wait(HANG_LIMIT)
     assert "was removed from its cluster" in (site.out / "ca1.log").read_text()
     assert re.search(f"(?m)^RestartPreventExitStatus={code}$", (SHIPPED / "deploy/caserver.service").read_text())

@@ -20,7 +20,7 @@ DELAYS = (0.02, 0.06, 0.15)  # seconds from the request to the kill; a restore t
 
 
 def restored(node: Node, data: bytes) -> Reply:
-    return node.put("/v1/snapshot", data, timeout=60)
+    return node.put("/v1/snapshot", data)
 
 
 def restorable(node: Node) -> tuple[list[str], dict[str, Any]]:

@@ -18,8 +18,9 @@ from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.raft.links.frames import FRAME_BYTES_MAX, frame
 from caserver.server.raft.links.streams import Limits, Streams
 from caserver.server.raft.messages import SnapshotChunk, Vote, encode
-from tests.testkit.rigs.links import FOREIGN, KEYRING, NAMES, VOTE, WITHIN, Node, stop, until
+from tests.testkit.rigs.links import FOREIGN, KEYRING, NAMES, VOTE, Node, stop, until
 from tests.testkit.rigs.resource_limits import no_more_descriptors
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @dataclass
@@ -72,7 +73,7 @@ async def dial(node: Node, context: ssl.SSLContext | None) -> tuple[asyncio.Stre
     return await asyncio.open_connection(host, port, ssl=context, server_hostname="" if context else None)
 
 
-async def closed_by_peer(reader: asyncio.StreamReader, seconds: float = WITHIN) -> bool:
+async def closed_by_peer(reader: asyncio.StreamReader, seconds: float = HANG_LIMIT) -> bool:
     async with asyncio.timeout(seconds):
         try:
             while await reader.read(1 << 16):

@@ -16,17 +16,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from caserver.cli import main
-from tests.testkit.processes.cluster import (
-    HELD_FOR,
-    LOOPBACK,
-    READY_WITHIN,
-    ROOT,
-    Cluster,
-    Node,
-    free_ports,
-    keygen,
-    wait_for,
-)
+from tests.testkit.processes.cluster import HELD_FOR, LOOPBACK, ROOT, Cluster, Node, free_ports, keygen, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 # Runs an agent, and calls pysyncobj's load functions from another thread.
 UNPICKLING = """
@@ -81,7 +72,7 @@ def test_a_running_agent_unpickles_nothing(tmp_path: Path) -> None:
         [sys.executable, "-c", UNPICKLING, str(port), "agent", "-dev", f"-config-file={config}"],
         capture_output=True,
         text=True,
-        timeout=READY_WITHIN,
+        timeout=HANG_LIMIT,
         check=False,
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},

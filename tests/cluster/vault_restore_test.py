@@ -23,7 +23,8 @@ from caserver.server.state.stored.model import CARoot, CAState, Stolen
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab
-from tests.testkit.rigs.in_process import WITHIN, InProcessCluster, Member, in_process_cluster
+from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
+from tests.testkit.waiting import HANG_LIMIT
 
 RETRY = 0.1  # seconds
 
@@ -80,7 +81,7 @@ class Rig:
                 except (CaserverError, AssertionError):
                     await asyncio.sleep(RETRY)
 
-        return await asyncio.wait_for(repeat(), WITHIN)
+        return await asyncio.wait_for(repeat(), HANG_LIMIT)
 
     async def cleaned_up(self) -> None:
         """Wait until former providers are cleaned up."""
@@ -95,7 +96,7 @@ class Rig:
                 self.cluster.clock.step(timedelta(seconds=20))
                 await asyncio.sleep(RETRY)
 
-        await asyncio.wait_for(repeat(), WITHIN)
+        await asyncio.wait_for(repeat(), HANG_LIMIT)
 
 
 @asynccontextmanager

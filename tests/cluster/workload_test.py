@@ -33,6 +33,7 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.waiting import HANG_LIMIT
 
 CONFIGURATION = """
 servers = ["127.0.0.1:1", "{server}"]
@@ -77,7 +78,7 @@ class Host:
             return client.fetch_x509_svid().leaf
 
     def page(self, path: str) -> str:
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=20) as answer:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.port}{path}", timeout=HANG_LIMIT) as answer:
             return str(answer.read(), "ascii")
 
     def await_problem(self, value: int) -> None:

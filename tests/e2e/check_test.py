@@ -46,6 +46,7 @@ from tests.testkit.programs.examples import (
     run_nginx,
     run_postgresql,
 )
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
 
@@ -140,7 +141,7 @@ async def test_each_step_that_a_program_misses_is_found_and_none_that_it_takes(p
         await asyncio.sleep(0.5)  # no event shows the end of a reload
 
     async def verdict(given, wanted):
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(HANG_LIMIT):
             while (found := await look(check, changed, given)) is not None and wanted is None:
                 await reload_again()
         assert found == wanted
@@ -269,7 +270,7 @@ async def test_a_former_root_that_the_program_does_not_name(former_root, obstacl
             files=[machine.directory / "checked"],
         )
         check.expect(before, is_loading=True)
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(HANG_LIMIT):
             await first(check.run(), look(check, changed, given))
 
     assert (check.chain, check.obstacle) == (given.leaf.chain, obstacle)

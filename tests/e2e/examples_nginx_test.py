@@ -13,6 +13,7 @@ from caserver.host.workload.settings import Workload
 from tests.testkit.doubles.identities import Host
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.examples import Machine, run_nginx
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.story
 
@@ -24,7 +25,9 @@ def status_for(machine, service):
     context = ssl.create_default_context(cafile=machine.files("web") / "roots.pem")
     context.check_hostname = False
     context.load_cert_chain(machine.files(service) / "combined.pem")
-    with closing(http.client.HTTPSConnection(LOOPBACK, machine.port(8443), context=context, timeout=30)) as connection:
+    with closing(
+        http.client.HTTPSConnection(LOOPBACK, machine.port(8443), context=context, timeout=HANG_LIMIT)
+    ) as connection:
         connection.request("GET", "/whoami")
         return connection.getresponse().status
 

@@ -35,6 +35,7 @@ from tests.testkit.trials.examples.site import (
 from tests.testkit.trials.examples.stages import Stage, Trial
 from tests.testkit.trials.examples.table import PYTHON, SERVERS, UNPROTECTED
 from tests.testkit.trials.examples.thief import FULL, Way
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = [pytest.mark.story, pytest.mark.skipif(bool(missing()), reason=f"needs {', '.join(missing())}")]
 
@@ -98,7 +99,9 @@ def the_python_client_gets_an_answer(trial, server):
     site = trial.site
     command = site.python(f"{server.name.replace('uvicorn', 'requests')}/client.py", server, "shop")
 
-    done = subprocess.run(command, env=site.host.environ, capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run(
+        command, env=site.host.environ, capture_output=True, text=True, check=False, timeout=HANG_LIMIT
+    )
 
     assert (done.stdout.strip(), done.stderr) == ("hello", "")
     compare(*steps("guides/python.md#check"), done.stdout)
@@ -249,7 +252,6 @@ CASES = [
 ]
 
 
-@pytest.mark.timeout(600)  # a case that runs alone goes through all earlier stages
 @pytest.mark.parametrize(("stage", "check", "server"), CASES)
 def test_example(trial, stage, check, server):
     trial.reach(stage)

@@ -13,7 +13,7 @@ from tests.testkit.programs import softhsm
 def test_the_development_cluster_makes_its_first_key_in_the_token() -> None:
     softhsm.require()
     command = [sys.executable, "-m", "scripts.dev.devcluster", "hsm", "--once"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False, cwd=ROOT)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     for line in ("provider: pkcs11", "openssl verify: OK", "stopped all servers"):
         assert f"==> {line}" in done.stdout.splitlines()

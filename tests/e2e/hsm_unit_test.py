@@ -9,7 +9,7 @@ from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.processes.wheel import DOCTOR, install_wheel, require_python_of_the_system
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(600), pytest.mark.slow, pytest.mark.program]
+pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
 AGAIN = "caserver install /etc/caserver; systemctl restart caserver"
 # Reads a device with the mounts and the user of the service.

@@ -19,7 +19,7 @@ from tests.testkit.programs.examples import Machine, application, run_nginx
 from tests.testkit.programs.identity_tokens import platform_of
 from tests.testkit.traffic.callers import Callers, shake, wait_until_accepted
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(300), pytest.mark.slow, pytest.mark.program]
+pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
 # The same for all machines. A machine here is a folder and a source address, which comes from its environment.
 GET_JWT = '#!/bin/sh\nexec curl -fsS --noproxy "*" --interface "$MACHINE_ADDRESS" {url}\n'
@@ -144,7 +144,6 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
                 wait_for(
                     f"the return of {each.name}",
                     lambda each=each: "CN=shop" in curl(web, each.files, roots) or None,
-                    within=90,
                     poll=0.5,
                 )
             assert "400" in curl(web, loot, roots)

@@ -21,8 +21,6 @@ from tests.testkit.processes import other_system
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.trials.command_site import command_site
 
-pytestmark = pytest.mark.timeout(300)
-
 SEAL = "-seal-with=rev -open-with=rev"
 # After "!" stands a part of the message of a command that must fail.
 EVERYWHERE = """

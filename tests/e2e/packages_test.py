@@ -18,7 +18,7 @@ from tests.testkit.manual import section
 from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import ROOT, wait_for
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.story
 
 PAGE = "lib/python3.13/site-packages/caserver/server/ui/index.html"  # a server reads it at the first request
 NEWER = "<!-- newer -->"

@@ -17,7 +17,6 @@ from playwright.sync_api import Browser, Page, Route, expect
 from caserver.client import Client, ClientSettings
 from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
-from caserver.server.holders.attendance import LINGER
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.builders.company import Company
 from tests.testkit.keys import private_key
@@ -35,8 +34,6 @@ REVOKE = "/v1/connect/ca/revoke"
 CHECKS = "/v1/operator/checks"
 WORKING = re.compile("^(Healthy|Working)")
 NEWEST = {"Cache-Control": "must-revalidate"}
-
-expect.set_options(timeout=15_000)
 
 
 @pytest.fixture(scope="module")
@@ -337,7 +334,7 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
         hosts = page.get_by_role("region", name="Hosts")
         expect(hosts.get_by_role("rowheader")).to_have_text("web-1127.0.0.1, release 9.9, calls itself <b>ca1</b>")
         lapsed = ["web no report", re.compile("^(away|unknown)")]
-        expect(hosts.get_by_role("cell")).to_have_text(lapsed, timeout=3000 * LINGER)  # its login counts as a contact
+        expect(hosts.get_by_role("cell")).to_have_text(lapsed)  # its login counts as a contact
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
     assert run_cli("hosts", "delete", "web-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode == 0
@@ -371,7 +368,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             check_accessibility(page)
 
             (tmp_path / "repaired").touch()
-            expect(title).to_have_text(WORKING, timeout=60_000)
+            expect(title).to_have_text(WORKING)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
             expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 confirmed")
     assert (
@@ -516,7 +513,7 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
             node.put(f"{REVOKE}?finish", token=MANAGEMENT).json()
             (tmp_path / "repaired").touch()
             agent.reload()
-            expect(title).to_have_text(WORKING, timeout=60_000)
+            expect(title).to_have_text(WORKING)
 
 
 def test_the_page_follows_a_rotation_and_the_loss_of_the_leader(cluster: Cluster, browser: Browser) -> None:

@@ -22,7 +22,7 @@ from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader, is_refusal
 from tests.testkit.processes.wheel import DOCTOR, Site, install_wheel, require_python_of_the_system
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.story
 
 SERVERS = ("ca1", "ca2", "ca3")
 MACHINES = (*SERVERS, "web", "shop", "pay", "db", "admin", "eu")  # in the order of their addresses
@@ -48,7 +48,7 @@ def wait_until_healthy(host: Host) -> None:
         print(done.stdout)  # noqa: T201 - shown if the test fails
         return (done.returncode == 0 and all(line.startswith("OK") for line in done.stdout.splitlines())) or None
 
-    wait_for("a doctor without a warning", is_healthy, within=90)
+    wait_for("a doctor without a warning", is_healthy)
 
 
 @pytest.fixture(scope="module")
@@ -190,7 +190,7 @@ def restore(reader: Reader) -> None:
     assert "The cluster has a leader and a root" in printed
     admin.run("cp lost/management.token old.token; . cluster/admin.env")
     inherited = "management tokens from before the restore still work"
-    wait_for("a warning", lambda: inherited in admin.attempt(DOCTOR).stdout or None, within=90)
+    wait_for("a warning", lambda: inherited in admin.attempt(DOCTOR).stdout or None)
     for step in (*finish, *end_tokens):
         reader.type(step)
     assert "ACL not found" in admin.attempt("caserver acl token list -token-file=old.token").stdout

@@ -291,13 +291,13 @@ def test_the_page_applies_a_change(site: Site, browser: Browser, proxy: str, ttl
         draft = configuration.get_by_label("New configuration")
         draft.fill(json.dumps({**json.loads(draft.input_value()), "LeafCertTTL": ttl}))
         configuration.get_by_role("button", name="Apply").click()
-        expect(draft).to_be_hidden(timeout=15_000)
+        expect(draft).to_be_hidden()
         assert site.client(site.url(proxy)).configuration().json()["Config"]["LeafCertTTL"] == ttl
 
         down = site.url("bare nginx").replace("/ca", "/down/")
         page.route("**/v1/**", lambda route: route.fulfill(response=route.fetch(url=down)))
         site.client(site.url(proxy)).leaf(f"wakes-the-page-{ttl}")
-        expect(page.get_by_role("heading", level=1)).to_have_text("This server does not answer", timeout=15_000)
+        expect(page.get_by_role("heading", level=1)).to_have_text("This server does not answer")
         page.unroute_all(behavior="ignoreErrors")
 
 

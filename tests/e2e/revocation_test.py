@@ -11,7 +11,6 @@ from tests.testkit.trials.revocation.trial import Trial
 PAUSE = 1.5  # seconds between two connections of a client; the machine is busy with other tests
 
 
-@pytest.mark.timeout(600)
 def test_a_revocation_in_an_untidy_fleet_waits_only_for_failing_hosts_and_ends_by_itself_after_their_repair():
     if (reason := unavailable()) is not None:
         pytest.skip(reason)

@@ -12,7 +12,7 @@ from tests.testkit.processes.sealed import sealed_site
 from tests.testkit.programs.openbao import ROOT_TOKEN, binary
 from tests.testkit.programs.transit import GUIDE, Transit
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(400), pytest.mark.slow, pytest.mark.program]
+pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
 RESTORE = "guides/restore.md"
 

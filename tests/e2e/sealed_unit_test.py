@@ -13,7 +13,7 @@ from tests.testkit.processes.wheel import install_wheel, require_python_of_the_s
 from tests.testkit.programs.openbao import ROOT_TOKEN, binary
 from tests.testkit.programs.transit import GUIDE, script
 
-pytestmark = [pytest.mark.story, pytest.mark.timeout(600), pytest.mark.slow, pytest.mark.program]
+pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
 ADDRESS = f"{netns.PREFIX}.2:18200"  # a second host, which outlives a reboot of the first
 ROLE = "/etc/transit-role"

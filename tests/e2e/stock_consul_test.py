@@ -16,6 +16,7 @@ from tests.contract.consul.differences import NO_ROUTE
 from tests.testkit.builders import jwts
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node, run_cli, wait_for
 from tests.testkit.programs.consul import find_program
+from tests.testkit.waiting import HANG_LIMIT
 
 CLIENT = find_program()
 pytestmark = pytest.mark.skipif(CLIENT is None, reason="no Consul 1.8 client; scripts/consul downloads one")
@@ -41,7 +42,13 @@ def theirs(tmp_path: Path, *arguments: str, **environ: str) -> subprocess.Comple
     assert CLIENT is not None
     environment = {"PATH": os.environ.get("PATH", ""), "HOME": str(tmp_path), **environ}
     return subprocess.run(
-        [CLIENT, *arguments], capture_output=True, text=True, timeout=60, check=False, cwd=tmp_path, env=environment
+        [CLIENT, *arguments],
+        capture_output=True,
+        text=True,
+        timeout=HANG_LIMIT,
+        check=False,
+        cwd=tmp_path,
+        env=environment,
     )
 
 

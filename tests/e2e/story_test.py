@@ -24,6 +24,7 @@ from tests.testkit.programs import openssl
 from tests.testkit.programs.openssl import OwnRoot
 from tests.testkit.rigs.nodes import split_chain
 from tests.testkit.traffic.handshake import Proxy, refuses, shake
+from tests.testkit.waiting import HANG_LIMIT
 
 ROTATED = 'CA rotated to new root under provider "consul"'
 DEFAULTS = {"IntermediateCertTTL": "8760h", "LeafCertTTL": "72h", "RotationPeriod": "2160h"}
@@ -242,7 +243,7 @@ def run_as_printed(refusal: str, directory: Path) -> OwnRoot:
     directory.mkdir()
     script = "\n".join(commands)
     done = subprocess.run(
-        ["bash", "-euc", script], cwd=directory, capture_output=True, text=True, check=False, timeout=60
+        ["bash", "-euc", script], cwd=directory, capture_output=True, text=True, check=False, timeout=HANG_LIMIT
     )
     assert done.returncode == 0, f"{script}\n{done.stderr}"
     texts = [file.read_text() for file in sorted(directory.iterdir())]

@@ -22,7 +22,6 @@ from tests.testkit import manual
 from tests.testkit.builders.company import Company
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
-    ENDS_WITHIN,
     MANAGEMENT,
     ROOT,
     Cluster,
@@ -36,6 +35,7 @@ from tests.testkit.processes.cluster import (
 from tests.testkit.processes.other_releases import FORMER, installed, prefix
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = [pytest.mark.story, pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium")]
 
@@ -43,8 +43,6 @@ LINK = re.compile(r"http://127\.0\.0\.1:\d+/ui/#link=\w{40}")
 UI = ROOT / "caserver" / "server" / "ui"
 VERDICT = "Working, with 1 warning"  # the servers write no backups
 OVER_SSH = {"SSH_CONNECTION": "10.0.0.9 50000 10.0.0.1 22", "USER": "root", "BROWSER": "true"}
-
-expect.set_options(timeout=15_000)
 
 
 @contextmanager
@@ -181,7 +179,7 @@ def test_the_browser_gets_a_private_file_and_the_page_stops_with_the_command(sit
             assert not file.exists()
             ui.press_enter()
             ui.process.send_signal(signal.SIGINT)
-            assert ui.process.wait(ENDS_WITHIN) == 0
+            assert ui.process.wait(HANG_LIMIT) == 0
             assert not list(tmp_path.glob("caserver-ui-*"))
             assert "Traceback" not in ui.printed
 

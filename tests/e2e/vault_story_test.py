@@ -17,7 +17,7 @@ ROOTS = ("connect-root: 1 issuer(s), 1 key(s)", "connect-root-2: 1 issuer(s), 1 
 
 def test_the_development_cluster_rotates_in_vault() -> None:
     command = [sys.executable, "-m", "scripts.dev.devcluster", "vault", "--once"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False, cwd=ROOT)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
     for line in (*VERIFIED, *ROOTS, "stopped all servers"):
         assert f"==> {line}" in done.stdout.splitlines()

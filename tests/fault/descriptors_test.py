@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.testkit.processes.cluster import LOOPBACK, Cluster, Node
+from tests.testkit.waiting import HANG_LIMIT
 
 LIMIT = 256  # descriptors of the server
 
@@ -17,7 +18,7 @@ LIMIT = 256  # descriptors of the server
 def hold(stack: ExitStack, node: Node, count: int, source: int) -> None:
     for _ in range(count):
         connection = stack.enter_context(socket.socket())
-        connection.settimeout(60)
+        connection.settimeout(HANG_LIMIT)
         connection.bind((f"127.0.0.{source}", 0))
         connection.connect((LOOPBACK, node.http_port))
 
@@ -28,7 +29,7 @@ def test_idle_connections_leave_descriptors_for_the_server_and_other_clients(tmp
     node.prefix = ["prlimit", f"--nofile=100:{LIMIT}"]  # the soft limit is even lower; the server raises it
     with cluster.start_ready(), ExitStack() as stack:
         assert node.process is not None
-        early = http.client.HTTPConnection(LOOPBACK, node.http_port, timeout=60)
+        early = http.client.HTTPConnection(LOOPBACK, node.http_port, timeout=HANG_LIMIT)
         stack.callback(early.close)
         early.request("GET", "/v1/status/live")
         early.getresponse().read()

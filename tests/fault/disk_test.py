@@ -16,7 +16,8 @@ import pytest
 from caserver.cli import main
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.processes.bad_disk import control_disks, control_file, fill
-from tests.testkit.processes.cluster import CONFIGURATION, HELD_FOR, LOOPBACK, READY_WITHIN, Cluster, Node, wait_for
+from tests.testkit.processes.cluster import CONFIGURATION, HELD_FOR, LOOPBACK, Cluster, Node, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 DISK_BYTES = 1 << 20
@@ -35,7 +36,7 @@ def ttl(node: Node) -> str:
     return shown
 
 
-def ended(node: Node, *, within: float = READY_WITHIN) -> str:
+def ended(node: Node, *, within: float = HANG_LIMIT) -> str:
     """Wait until the server has stopped by itself, and return its last log line."""
     wait_for(f"{node.name} to end", lambda: None if node.running else True, within=within)
     assert node.process is not None

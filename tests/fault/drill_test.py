@@ -15,7 +15,6 @@ pytestmark = pytest.mark.story
 PAUSE = 0.2  # seconds between two connections of a client; the machine is busy with other tests
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.skipif(
     os.geteuid() != 0 or not all(map(shutil.which, ("nginx", "prometheus"))), reason="needs nginx, prometheus and root"
 )

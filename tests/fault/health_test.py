@@ -16,7 +16,6 @@ from tests.testkit.trials.health_site import POLICY, health_site
 
 pytestmark = [
     pytest.mark.story,
-    pytest.mark.timeout(400),
     pytest.mark.slow,
     pytest.mark.program,
     pytest.mark.skipif(CHROMIUM is None, reason="needs Debian's package chromium"),

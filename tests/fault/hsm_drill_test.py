@@ -20,7 +20,6 @@ from tests.testkit.traffic.service_mesh import NGINX, service_mesh
 from tests.testkit.trials.fortnight.peers import Files, Server, accepts
 
 PAUSE, HANDSHAKES = 0.5, 2  # seconds between the connections of a client, and their number after each step
-DESTROYED_WITHIN = 150  # seconds; a leader destroys nothing during its first minute
 
 pytestmark = [
     pytest.mark.story,
@@ -93,7 +92,7 @@ def wait_for_cleanups(*clusters):
         states = map(saved_state, clusters)
         return all(is_inherited(state, cleanup) for state in states for cleanup in state.cleanups) or None
 
-    wait_for("the cleanups", are_done, within=DESTROYED_WITHIN, poll=2.0)
+    wait_for("the cleanups", are_done, poll=2.0)
 
 
 def kept_keys(cluster):

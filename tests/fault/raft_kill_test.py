@@ -8,11 +8,11 @@ from asyncio.subprocess import PIPE, Process
 from pathlib import Path
 
 from tests.testkit.processes.cluster import free_ports, give_back
+from tests.testkit.waiting import HANG_LIMIT
 
 NAMES = "abc"
 ROUNDS = 4
 ACKS_PER_ROUND = 150  # several snapshots' worth
-WITHIN = 100.0  # seconds for a round
 
 
 class Processes:
@@ -46,7 +46,7 @@ class Processes:
                 self.state.set_result(rest.split())
 
     async def until_acked(self, count: int) -> None:
-        async with asyncio.timeout(WITHIN):
+        async with asyncio.timeout(HANG_LIMIT):
             while len(self.acked) < count:
                 self._more.clear()
                 await self._more.wait()
@@ -73,7 +73,7 @@ async def test_acknowledged_commands_survive_killing_all_servers_at_once(tmp_pat
         for process in processes.running:
             assert process.stdin is not None
             process.stdin.write(b"dump\n")
-        async with asyncio.timeout(WITHIN):
+        async with asyncio.timeout(HANG_LIMIT):
             state = await processes.state
     finally:
         await processes.kill_all()

@@ -13,7 +13,6 @@ pytestmark = pytest.mark.story
 PAUSE = 0.3  # seconds between two connections of a client; the machine is busy with other tests
 
 
-@pytest.mark.timeout(600)
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
 def test_nothing_on_a_stolen_disk_works_after_the_runbook_and_no_handshake_fails(tmp_path):
     stolen_server(tmp_path, pause=PAUSE)

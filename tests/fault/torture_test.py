@@ -25,7 +25,6 @@ MULTIPLIER = 2  # no needless elections on a busy machine
 PAUSE = 0.2  # seconds between the calls of a client; the machine is busy with other tests
 
 
-@pytest.mark.timeout(600)
 def test_a_tortured_cluster_violates_no_invariant() -> None:
     if (reason := netns.unavailable()) is not None:
         pytest.skip(reason)
@@ -37,7 +36,6 @@ def test_a_tortured_cluster_violates_no_invariant() -> None:
         cwd=ROOT,
         capture_output=True,
         text=True,
-        timeout=580,
         check=False,
     )
 

@@ -15,6 +15,7 @@ from caserver.server.api.http.front import Entrance, Front
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT
+from tests.testkit.waiting import HANG_LIMIT
 
 TIMEOUT = 0.3  # seconds for the acknowledgement of a sign
 SIGN = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -68,7 +69,7 @@ def test_an_unacknowledged_sign_ends_its_query_and_a_slow_reader_keeps_its_answe
         pytest.skip(reason)
 
     done = subprocess.run(
-        [sys.executable, "-m", __name__], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
+        [sys.executable, "-m", __name__], cwd=ROOT, capture_output=True, text=True, timeout=HANG_LIMIT, check=False
     )
 
     assert (done.returncode, done.stderr) == (0, "")

@@ -51,7 +51,7 @@ class World:
     def put(self, *, provider: str = "vault", top: dict[str, Any] | None = None, **changes: Any) -> Reply:
         """Set the current configuration with changes."""
         config = self.config(**changes) if provider == "vault" else changes
-        return self.node.put(CONFIGURATION, {"Provider": provider, "Config": config, **(top or {})}, timeout=90)
+        return self.node.put(CONFIGURATION, {"Provider": provider, "Config": config, **(top or {})})
 
     def roots(self) -> list[dict[str, Any]]:
         return list(self.node.get(ROOTS).json()["Roots"])
@@ -63,7 +63,7 @@ class World:
         """Request a new leaf."""
         domain = self.node.get(ROOTS).json()["TrustDomain"]
         csr = make_csr(private_key("ec-256-b"), f"spiffe://{domain}/ns/default/dc/dc1/svc/web")
-        return self.node.put("/v1/connect/ca/sign", csr, timeout=60)
+        return self.node.put("/v1/connect/ca/sign", csr)
 
     def signs(self) -> bool:
         reply = self.sign()
@@ -78,7 +78,7 @@ class World:
 
     def reports(self, code: str) -> str:
         """Wait for a degradation and return its reason."""
-        return wait_for(f"{code} in /v1/status/ready", lambda: self.degraded().get(code), within=60)
+        return wait_for(f"{code} in /v1/status/ready", lambda: self.degraded().get(code))
 
 
 @pytest.fixture(scope="module")
@@ -222,7 +222,7 @@ def test_cached_leaves_are_served_while_vault_is_sealed_or_down(world: World) ->
     world.server.start()
     world.server.unseal()
     world.recovers()
-    wait_for("no degradation", lambda: None if "VaultUnavailable" in world.degraded() else True, within=60)
+    wait_for("no degradation", lambda: None if "VaultUnavailable" in world.degraded() else True)
     assert len(world.server.issuers(world.intermediate)) == 1
 
 
@@ -265,11 +265,11 @@ def test_a_new_default_root_is_reported_and_used_after_rotate(world: World) -> N
     assert world.signs()
     assert world.put().status == OK
     assert world.active() == active
-    assert world.node.put("/v1/connect/ca/rotate", {}, timeout=90).status == OK
+    assert world.node.put("/v1/connect/ca/rotate", {}).status == OK
     assert world.active() != active
     assert world.signs()
     world.server.ask("POST", f"{world.root}/config/issuers", {"default": ours})
-    assert world.node.put("/v1/connect/ca/rotate", {}, timeout=90).status == OK
+    assert world.node.put("/v1/connect/ca/rotate", {}).status == OK
     assert world.active() == active
 
 
@@ -282,7 +282,7 @@ def test_settings_change_while_the_default_root_in_vault_is_unusable(world: Worl
     changed = world.put(LeafCertTTL="25h")
 
     assert (changed.status, changed.json()["Effect"]) == (OK, "store"), changed.text
-    assert world.node.put("/v1/connect/ca/rotate", {}, timeout=90).status == BAD
+    assert world.node.put("/v1/connect/ca/rotate", {}).status == BAD
     for issuer in world.server.issuers(world.intermediate):
         world.server.ask("DELETE", f"{world.intermediate}/issuer/{issuer}")
     world.recovers()
@@ -333,17 +333,17 @@ def test_a_new_cluster_waits_for_a_corrected_token_and_for_vault(openbao: Server
         cluster.start()
         wait_for("a leader", lambda: _leader(node))
         assert node.get("/v1/agent/connect/ca/leaf/web").status == UNAVAILABLE
-        cluster.wait_for_log("the Vault token was refused", within=60)
+        cluster.wait_for_log("the Vault token was refused")
         assert "s.wrong" not in node.log
         node.config_file.write_text(node.config_file.read_text().replace("s.wrong", openbao.token))
         openbao.pause()
         try:
             assert node.put("/v1/agent/reload", "").status == OK
-            cluster.wait_for_log("did not answer within", within=60)
+            cluster.wait_for_log("did not answer within")
             assert _leader(node)
         finally:
             openbao.resume()
-        cluster.wait_ready(node, within=90)
+        cluster.wait_ready(node)
         assert node.get("/v1/agent/connect/ca/leaf/web").status == OK
 
 

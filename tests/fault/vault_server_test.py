@@ -19,8 +19,7 @@ from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.processes.cluster import LOOPBACK
 from tests.testkit.programs.openbao import Server, TLSFiles, in_memory, on_disk, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, order
-
-WITHIN = 60.0
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +44,7 @@ def durable(tmp_path_factory: pytest.TempPathFactory, material: Path) -> Iterato
 
 
 async def until_it_signs(provider: Provider) -> None:
-    async with asyncio.timeout(WITHIN):
+    async with asyncio.timeout(HANG_LIMIT):
         while True:
             (signed,) = await provider.sign_leaves([order()])
             if isinstance(signed, SignedLeaf):

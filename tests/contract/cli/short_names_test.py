@@ -28,6 +28,7 @@ from tests.testkit.api.world import World
 from tests.testkit.cli.scripted_answers import EARLIER, LATER, NOW, Capture, answered, host
 from tests.testkit.doubles.screen import screen
 from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.waiting import HANG_LIMIT
 
 HOSTILE = "acl host list\x1b[2J\nforged " + "x" * 150
 SHOWN = r"acl host list\u001b[2J\nforged"
@@ -369,7 +370,7 @@ async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) 
 
 def test_https_to_a_plain_port_is_not_blamed_on_the_ca(capsys: Capture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
-        listener.settimeout(60)  # the command may end before it connects
+        listener.settimeout(HANG_LIMIT)  # the command may end before it connects
         code = pool.submit(main, ["roots", f"-http-addr=https://127.0.0.1:{listener.getsockname()[1]}"], {})
         with listener.accept()[0] as connection:
             connection.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")

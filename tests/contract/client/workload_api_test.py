@@ -24,8 +24,7 @@ from caserver.host.workload.grpc_server import Server, serve
 from tests.testkit.builders.mesh import TRUST_DOMAIN
 from tests.testkit.doubles.identities import Host
 from tests.testkit.processes.cluster import wait_for
-
-WITHIN = 20.0  # seconds
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @pytest.fixture
@@ -43,7 +42,7 @@ async def serving(tmp_path: Path, host: Host, *services: str) -> Server:
 
 async def newer(api: WorkloadAPI, than: Identities | None = None) -> Identities:
     seen = 0 if than is None else than.version
-    found = await asyncio.to_thread(api.wait, seen, WITHIN)
+    found = await asyncio.to_thread(api.wait, seen, HANG_LIMIT)
     assert found.version > seen, api.problem("web")
     return found
 
@@ -158,7 +157,7 @@ async def test_closing_ends_the_thread_at_any_point_of_a_refused_call(tmp_path: 
         await newer(api, first)
         closing = threading.Thread(target=api.close, daemon=True)
         closing.start()
-        await asyncio.to_thread(closing.join, WITHIN)
+        await asyncio.to_thread(closing.join, HANG_LIMIT)
         await server.close()
 
         assert not closing.is_alive()

@@ -15,6 +15,7 @@ from caserver.server.config.listener_tls import check_files
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.processes.cluster import LOOPBACK, Node, agent_command, free_ports, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 FILES = Path(__file__).parents[1] / "data" / "consul_files"
 KUBERNETES = FILES / "single" / "kubernetes.json"  # serves HTTPS to every client
@@ -158,7 +159,7 @@ def test_a_server_runs_with_a_consul_file_and_consul_flags(tmp_path: Path) -> No
         leaf = wait_for("a leaf", lambda: node.try_get("/v1/agent/connect/ca/leaf/web"))
         has_socket = (tmp_path / "http.sock").is_socket()
         process.send_signal(signal.SIGINT)
-        code = process.wait(timeout=30)
+        code = process.wait(timeout=HANG_LIMIT)
     finally:
         process.kill()
         process.wait()

@@ -16,6 +16,7 @@ from tests.testkit.api.world import CLUSTER_ID, Response, World, running
 from tests.testkit.judges.consul_shapes import CONFIGURATION, assert_same_shape
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import operator_root, split_chain
+from tests.testkit.waiting import HANG_LIMIT
 
 TRUST_DOMAIN = f"{CLUSTER_ID}.consul"
 ROOTS = "/v1/connect/ca/roots"
@@ -41,7 +42,7 @@ async def fetched(world: World, path: str) -> Any:
 
 async def blocked(world: World, count: int) -> None:
     """Wait until ``count`` queries block."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         while world.node.blocked.count < count:  # noqa: ASYNC110 - the count has no event to await
             await asyncio.sleep(0.001)
 

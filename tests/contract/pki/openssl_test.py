@@ -21,13 +21,19 @@ from tests.testkit.builders import mesh
 from tests.testkit.builders.mesh import DATACENTER, NOW, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs import openssl
+from tests.testkit.waiting import HANG_LIMIT
 
 LEAF_TTL = 72 * 3600
 
 
 def verify(directory: Path, *arguments: str) -> str:
     done = subprocess.run(
-        ["openssl", "verify", *arguments], cwd=directory, capture_output=True, text=True, check=False, timeout=30
+        ["openssl", "verify", *arguments],
+        cwd=directory,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=HANG_LIMIT,
     )
     return done.stdout + done.stderr
 
@@ -76,7 +82,7 @@ def test_the_printed_commands_create_an_accepted_root(tmp_path: Path):
         "has no Subject Key Identifier",
     ]
     commands = printed_commands(fault_text(faults))
-    subprocess.run(["sh", "-ec", commands], cwd=tmp_path, check=True, capture_output=True, timeout=30)
+    subprocess.run(["sh", "-ec", commands], cwd=tmp_path, check=True, capture_output=True, timeout=HANG_LIMIT)
     pem, key = (tmp_path / "root.crt").read_text(), keys.load_private_key(Secret((tmp_path / "root.key").read_text()))
     assert check(pem, key, now=load_certificate(pem).not_valid_before_utc) == []
     assert describe(pem).subject == "CN=Connect CA Root 20180607000000"
@@ -87,7 +93,7 @@ def test_the_second_command_keeps_an_existing_key(tmp_path: Path):
     error = fault_text(operator_root_faults("garbage", None, trust_domain=TRUST_DOMAIN, now=NOW, leaf_ttl=LEAF_TTL))
     request = printed_commands(error).splitlines()[1]
 
-    subprocess.run(["sh", "-ec", request], cwd=tmp_path, check=True, capture_output=True, timeout=30)
+    subprocess.run(["sh", "-ec", request], cwd=tmp_path, check=True, capture_output=True, timeout=HANG_LIMIT)
 
     pem = (tmp_path / "root.crt").read_text()
     now = load_certificate(pem).not_valid_before_utc
@@ -150,7 +156,7 @@ def test_a_csr_from_openssl_is_accepted(tmp_path: Path):
         "-addext",
         f"subjectAltName=URI:{service.uri}",
     ]
-    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=True, timeout=30)
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=True, timeout=HANG_LIMIT)
 
     checked = read_csr(done.stdout, trust_domain=TRUST_DOMAIN, datacenter=DATACENTER)
     checked.proven_key()

@@ -15,6 +15,7 @@ from caserver.server.state.machine.codec import encode_state
 from tests.testkit.api.acl_world import MASTER, UNKNOWN, guarded
 from tests.testkit.api.permissions import LINES
 from tests.testkit.api.world import Response, World, closed, parsed, running
+from tests.testkit.waiting import HANG_LIMIT
 
 ROOTS = "/v1/connect/ca/roots"
 SIGN = "/v1/connect/ca/sign"
@@ -99,7 +100,7 @@ async def test_a_refused_request_needs_no_body(node: str, method: str, path: str
         reader, writer = await asyncio.open_connection(*world.server.addresses[0])
         head = f"{method} {path} HTTP/1.1\r\nHost: x\r\nExpect: 100-continue\r\nContent-Length: 60000\r\n\r\n"
         writer.write(head.encode())
-        answered = parsed(await asyncio.wait_for(reader.readuntil(b"Permission denied"), 10))
+        answered = parsed(await asyncio.wait_for(reader.readuntil(b"Permission denied"), HANG_LIMIT))
         await closed(writer)
 
     assert answered.status == 403

@@ -23,6 +23,7 @@ from tests.testkit.api.backups import ANOTHER_ROOT, CONSULS, PATH, change, save,
 from tests.testkit.api.world import KEYRING, START, Response, World, running
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import csr_for
+from tests.testkit.waiting import HANG_LIMIT
 
 HOUR_OF_LEAVES = {"Provider": "consul", "Config": {"LeafCertTTL": "24h"}}
 
@@ -110,7 +111,7 @@ async def test_a_restore_wakes_blocking_queries(world: World) -> None:
     waiting = asyncio.ensure_future(world.fetch("GET", f"/v1/connect/ca/roots?index={index}&wait=10m"))
     await until(lambda: world.node.blocked.count > 0)
     await restore(world, saved.body)
-    answer = await asyncio.wait_for(waiting, 10)
+    answer = await asyncio.wait_for(waiting, HANG_LIMIT)
 
     assert int(answer.headers["X-Consul-Index"]) == world.log.state.restored_index
 
@@ -215,7 +216,7 @@ async def test_a_body_over_the_limit_is_refused_unread(leader: World) -> None:
     host, port = leader.server.addresses[0]
     reader, writer = await asyncio.open_connection(host, port)
     writer.write(f"PUT {PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: {archive.ARCHIVE_MAX + 1}\r\n\r\n".encode())
-    head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10)
+    head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
     writer.close()
 
     assert head.startswith(b"HTTP/1.1 413")
@@ -276,7 +277,7 @@ async def test_a_failure_aborts_the_restore(world: World) -> None:
     assert log.state.restoring is not None
     log.commit(RestoreAbort(log.state.restoring.request_id, int(world.clock.now().timestamp())))
     log.release()
-    answer = await asyncio.wait_for(restoring, 10)
+    answer = await asyncio.wait_for(restoring, HANG_LIMIT)
 
     assert (answer.status, "was given up before it was complete" in answer.text) == (409, True)
     assert world.log.state.restoring is None

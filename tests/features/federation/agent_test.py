@@ -32,6 +32,7 @@ from tests.testkit.doubles.fake_ca import LOOPBACK, FakeCA, Refusal, serving
 from tests.testkit.doubles.partners import BUNDLES, JWT, SPIFFE_BUNDLE, Domain, Federation, TokenKey
 from tests.testkit.host.federated_agent import HurriedClock, listens, running, settings_of, until
 from tests.testkit.traffic.grpc_client import PREFIX, RawClient
+from tests.testkit.waiting import HANG_LIMIT
 
 A, B = Domain("a.example"), Domain("b.example", "ec-521")
 WEB, DB = (f"spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/{name}" for name in ("web", "db"))
@@ -164,7 +165,7 @@ async def test_the_bundle_endpoint_passes_on_only_the_present_bundle(federation,
     def request(method):
         context = tls.client_context(None, None, ca_pems=[agent.identities.bundle.pem], minimum=tls.TLS12)
         context.maximum_version = tls.TLS12
-        with closing(http.client.HTTPSConnection(LOOPBACK, port, context=context, timeout=20)) as connection:
+        with closing(http.client.HTTPSConnection(LOOPBACK, port, context=context, timeout=HANG_LIMIT)) as connection:
             connection.request(method, "/any/path")
             leaf, answer = connection.sock.getpeercert(binary_form=True), connection.getresponse()
             return answer.status, answer.headers["Content-Type"], answer.read(), leaf

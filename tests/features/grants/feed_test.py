@@ -6,9 +6,10 @@ import pytest
 
 from caserver.client.feed import Feed
 from caserver.client.servers import Servers, TokenFile
-from tests.testkit.client.feeds import HOUR, WITHIN, advance, feeding, leaves, replaced
+from tests.testkit.client.feeds import HOUR, advance, feeding, leaves, replaced
 from tests.testkit.doubles.fake_ca import GRANTS, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @pytest.fixture
@@ -35,7 +36,7 @@ def test_a_start_waits_for_the_leaf_of_a_changed_grant(ca):
     ca.change_grant("web")
 
     with feeding(ca, "web", start_with=before) as feed:
-        feed.catch_up(WITHIN)
+        feed.catch_up(HANG_LIMIT)
 
         assert feed.identities.leaves != before.leaves
 

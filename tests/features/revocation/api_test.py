@@ -15,6 +15,7 @@ from tests.testkit.api.fleet_changes import HEADERS, count, go_below_a_company, 
 from tests.testkit.api.hosts import made
 from tests.testkit.api.revoking import fleet_of, read
 from tests.testkit.doubles.fakes import settle
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @pytest_asyncio.fixture
@@ -448,7 +449,7 @@ async def test_a_waiting_reader_gets_its_new_leaf_although_the_thief_has_read_la
 
     read(await fleet.ask({"accessor-id": thief.id}))
     await world.clock.advance(31)
-    await asyncio.wait([waiting], timeout=5)
+    await asyncio.wait([waiting], timeout=HANG_LIMIT)
 
     assert read(waiting.result())["ModifyIndex"] > index
 

@@ -17,6 +17,7 @@ from tests.testkit.api.acl_world import get, put
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import REPORT, read
 from tests.testkit.rigs.receipts import record_leaves
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.slow
 
@@ -151,7 +152,7 @@ async def test_readers_see_the_progress_while_a_slow_census_runs():
         counting = asyncio.ensure_future(crowd.look())
         await crowd.follow(0)
 
-        shown = await asyncio.wait_for(crowd.look(is_read=True), 20)
+        shown = await asyncio.wait_for(crowd.look(is_read=True), HANG_LIMIT)
 
         may_end.set()
         await counting

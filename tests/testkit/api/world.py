@@ -33,6 +33,7 @@ from tests.testkit.doubles.fake_raft import ChangingRaft
 from tests.testkit.doubles.fakes import FakeLog, FakeReset, ManualClock, SeededEntropy, settle
 from tests.testkit.rigs.assembled import OFF, assembled
 from tests.testkit.rigs.nodes import WithoutHandshakes
+from tests.testkit.waiting import HANG_LIMIT
 
 CLUSTER_ID = "838f036d-2872-2c69-9558-34f8baacf38a"
 KEYRING = Keyring([bytes(range(32))])
@@ -130,7 +131,7 @@ class World:
             await self.clock.advance(0.25)
             passed += 0.25
         try:
-            return parsed(await asyncio.wait_for(exchange, 60))
+            return parsed(await asyncio.wait_for(exchange, HANG_LIMIT))
         finally:
             await closed(writer)
 
@@ -138,7 +139,7 @@ class World:
 async def waiting(world: World, path: str) -> asyncio.Task[Response]:
     """Start a blocking query, and wait until it blocks."""
     asked = asyncio.ensure_future(world.fetch("GET", path))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_LIMIT):
         while not world.node.blocked.count:  # noqa: ASYNC110 - the count has no event to await
             await asyncio.sleep(0.001)
     return asked

@@ -11,8 +11,8 @@ from caserver.client.servers import Servers
 from caserver.common.environment import Clock
 from tests.testkit.doubles.fake_ca import FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.waiting import HANG_LIMIT
 
-WITHIN = 20.0  # seconds of real time for every wait
 HOUR = 3600.0
 
 
@@ -33,7 +33,7 @@ def feeding(
 def until(feed: Feed, holds: Callable[[Identities], bool]) -> Identities:
     found = feed.identities
     while not holds(found):
-        newer = feed.wait(found.version, WITHIN)
+        newer = feed.wait(found.version, HANG_LIMIT)
         assert newer.version > found.version, f"no change in time; problem of web: {feed.problem('web')}"
         found = newer
     return found

@@ -13,6 +13,7 @@ from typing import Any
 from caserver.client import Answer, UnexpectedResponse
 from caserver.client.login import AuthMethodLogin, Login
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.waiting import HANG_LIMIT
 
 LIFE = 3600
 
@@ -31,7 +32,7 @@ class Cluster:
         self.asked.append((method, path, json.loads(body)))
         self.began.set()
         if self.before is not None:
-            assert self.before.wait(10)
+            assert self.before.wait(HANG_LIMIT)
         if not self.acls:
             raise UnexpectedResponse(401, "ACL support disabled")
         if self.fails:

@@ -28,6 +28,7 @@ from caserver.pki.dns_names import dns_names
 from caserver.pki.leaf_der import LeafSigner
 from tests.testkit.builders.mesh import DATACENTER, TRUST_DOMAIN, crossed, root
 from tests.testkit.keys import private_key
+from tests.testkit.waiting import HANG_LIMIT
 
 LOOPBACK = "127.0.0.1"
 GRANTS = "/v1/connect/ca/grants"
@@ -118,7 +119,7 @@ class FakeCA:
             return found[-1] if found and all(getattr(found[-1], k) == v for k, v in members.items()) else None
 
         with self.changed:
-            found = self.changed.wait_for(last, 40)
+            found = self.changed.wait_for(last, HANG_LIMIT)
         assert found, (members, self.reports)
         return found
 
@@ -141,7 +142,9 @@ class FakeCA:
     def await_request(self, path: str, count: int = 1) -> None:
         """Wait until ``count`` requests for ``path`` have arrived."""
         with self.changed:
-            assert self.changed.wait_for(lambda: sum(path in each[1] for each in self.asked) >= count, 20), self.asked
+            assert self.changed.wait_for(lambda: sum(path in each[1] for each in self.asked) >= count, HANG_LIMIT), (
+                self.asked
+            )
 
     @contextmanager
     def connection(self) -> Iterator[None]:

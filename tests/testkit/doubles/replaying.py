@@ -9,6 +9,8 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
+from tests.testkit.waiting import HANG_LIMIT
+
 _OF_ONE_HOP = {"Connection", "Content-Length", "Transfer-Encoding"}
 
 
@@ -58,7 +60,7 @@ class ReplayingProxy:
         return self._change(answers[repetition])
 
     def _forward(self, request: Request, headers: dict[str, str]) -> Answer:
-        with closing(HTTPConnection(self._server, timeout=60)) as connection:
+        with closing(HTTPConnection(self._server, timeout=HANG_LIMIT)) as connection:
             connection.request(request.method, request.target, request.body or None, headers)
             response = connection.getresponse()
             passed = {name: value for name, value in response.getheaders() if name not in _OF_ONE_HOP}

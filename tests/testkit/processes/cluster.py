@@ -27,6 +27,7 @@ from types import TracebackType
 from typing import IO, Any, ClassVar, Self, TypeVar
 
 from tests.testkit.processes.preloaded import Fork, Templates
+from tests.testkit.waiting import HANG_LIMIT
 
 ROOT = Path(__file__).resolve().parents[3]
 WITHOUT_RICH = {"PYTHONPATH": str(ROOT / "tests/testkit/processes/without_rich")}
@@ -35,10 +36,9 @@ CONFIGURATION = "/v1/connect/ca/configuration"
 PEER = "/v1/operator/raft/peer"
 MANAGEMENT = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"  # the management token of clusters with ACL_SETTINGS
 ACL_SETTINGS = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MANAGEMENT}}
-READY_WITHIN = 90.0  # seconds; a busy machine starts several Python processes
-ENDS_WITHIN = 60.0  # seconds that a process may take to stop
+ENDS_WITHIN = 60.0  # seconds that a server may take to stop; after them, closing the cluster kills it
+ANSWERS_WITHIN = HANG_LIMIT  # for one request
 HELD_FOR = 30  # seconds that a request waits for a leader
-ANSWERS_WITHIN = 60.0  # seconds for one request; more than HELD_FOR
 RAFT_MULTIPLIER = 2  # no needless elections on a busy machine
 POLL = 0.05  # seconds between two probes
 SLOW_POLL = 0.3  # for probes that cost much, such as handshakes and queries of Prometheus
@@ -52,9 +52,7 @@ class NotInTime(AssertionError):
     """An event did not happen in time."""
 
 
-def wait_for(
-    event: str, probe: Callable[[], Value | None], *, within: float = READY_WITHIN, poll: float = POLL
-) -> Value:
+def wait_for(event: str, probe: Callable[[], Value | None], *, within: float = HANG_LIMIT, poll: float = POLL) -> Value:
     """Call ``probe`` until it returns a value other than None, and return that value."""
     end = time.monotonic() + within
     while (value := probe()) is None:
@@ -186,7 +184,7 @@ class Node:
     def answering(self) -> bool:
         return self.running and not self.paused
 
-    def connection(self, timeout: float = ANSWERS_WITHIN) -> http.client.HTTPConnection:
+    def connection(self, timeout: float = HANG_LIMIT) -> http.client.HTTPConnection:
         if self.tls is None:
             return http.client.HTTPConnection(self.address, self.http_port, timeout=timeout)
         return http.client.HTTPSConnection(self.address, self.http_port, timeout=timeout, context=self.tls)
@@ -199,7 +197,7 @@ class Node:
         *,
         headers: Mapping[str, str] | None = None,
         token: str = "",
-        timeout: float = ANSWERS_WITHIN,
+        timeout: float = HANG_LIMIT,
     ) -> Reply:
         """Send one HTTP request. A text body is sent unchanged, others as JSON. OSError: the server did not answer."""
         data = body if isinstance(body, str | bytes | None) else json.dumps(body)
@@ -230,7 +228,7 @@ class Node:
     def exit_code(self) -> int:
         """Wait until the process ends by itself."""
         assert self.process is not None
-        return wait_for(f"{self.name} to end", self.process.poll, within=ENDS_WITHIN)
+        return wait_for(f"{self.name} to end", self.process.poll)
 
     def wipe(self) -> None:
         """Delete the data of a stopped server."""
@@ -268,7 +266,7 @@ def run_cli(*arguments: str, environ: Mapping[str, str] | None = None) -> subpro
         agent_command(*arguments),
         capture_output=True,
         text=True,
-        timeout=ENDS_WITHIN,
+        timeout=HANG_LIMIT,
         check=False,
         cwd=ROOT,
         env=environment,
@@ -473,7 +471,7 @@ class Cluster:
         self.wait_ready()
         return self
 
-    def wait_ready(self, *nodes: Node, within: float = READY_WITHIN) -> None:
+    def wait_ready(self, *nodes: Node, within: float = HANG_LIMIT) -> None:
         """Wait until the given servers, by default all running ones, are ready and show an active root."""
         for node in nodes or self.answering:
             wait_for(f"{node.name} to be ready", partial(self._is_ready, node), within=within)
@@ -490,7 +488,7 @@ class Cluster:
         roots = node.try_get("/v1/connect/ca/roots", timeout=10)
         return True if roots is not None and roots.status == http.client.OK and roots.json()["ActiveRootID"] else None
 
-    def leader(self, *, within: float = READY_WITHIN) -> Node:
+    def leader(self, *, within: float = HANG_LIMIT) -> Node:
         """Return the leader, once all servers name the same one."""
 
         def agreed() -> Node | None:
@@ -526,7 +524,7 @@ class Cluster:
             node.process.send_signal(signal.SIGCONT)
             node.paused = False
 
-    def stop(self, node: Node, *, within: float = ENDS_WITHIN) -> int:
+    def stop(self, node: Node, *, within: float = HANG_LIMIT) -> int:
         """Send SIGTERM and return the exit code."""
         assert node.process is not None
         node.process.terminate()
@@ -537,7 +535,7 @@ class Cluster:
         assert not node.running
         self.start(node)
 
-    def wait_for_log(self, text: str, *nodes: Node, within: float = READY_WITHIN) -> Node:
+    def wait_for_log(self, text: str, *nodes: Node, within: float = HANG_LIMIT) -> Node:
         """Return the first of the given servers, by default all, whose log contains ``text``."""
         watched = nodes or tuple(self.nodes)
         return wait_for(

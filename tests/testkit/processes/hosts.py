@@ -21,6 +21,7 @@ from pathlib import Path
 
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 TREE = Path(os.environ.get("TEST_TREE", "/"))
 SYSTEMD = "/usr/lib/systemd/systemd"
@@ -104,7 +105,7 @@ class Host:
 
     def __init__(self, name: str, number: int, keeper: subprocess.Popen[str]) -> None:
         self.name, self.address = name, f"{netns.PREFIX}.{number}"
-        self.command_timeout = 120  # seconds
+        self.command_timeout = HANG_LIMIT  # seconds
         self._keeper = keeper
         self._pid = 0
 

@@ -19,16 +19,8 @@ from typing import Any
 
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.manual import blocks, compare
-from tests.testkit.processes.cluster import (
-    ENDS_WITHIN,
-    ROOT,
-    Cluster,
-    Node,
-    dies_with_us,
-    free_ports,
-    keygen,
-    wait_for,
-)
+from tests.testkit.processes.cluster import ROOT, Cluster, Node, dies_with_us, free_ports, keygen, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 UNIT = dict(re.findall(r"^(\w+)=(.*)$", (ROOT / "deploy" / "caserver.service").read_text(), re.MULTILINE))
 NAMES = ("ca1", "ca2", "ca3")
@@ -62,7 +54,7 @@ class Terminal:
         return _ABSOLUTE.sub(f"{self.root}/", re.sub(r"( -g|chown) (caserver|prometheus) ", r"\1 root ", command))
 
     def type(
-        self, *commands: str, fails: bool | None = False, within: float = ENDS_WITHIN, varying: str = "", **values: str
+        self, *commands: str, fails: bool | None = False, within: float = HANG_LIMIT, varying: str = "", **values: str
     ) -> str:
         """Type commands, with ``values`` for their placeholders. Return the output.
 
@@ -80,7 +72,7 @@ class Terminal:
                 printed += own
         return printed
 
-    def run(self, command: str, *, fails: bool | None = False, within: float = ENDS_WITHIN) -> str:
+    def run(self, command: str, *, fails: bool | None = False, within: float = HANG_LIMIT) -> str:
         """Run one command without showing it. With ``fails=None``, any exit code is right."""
         done = subprocess.run(
             ["bash", "-euo", "pipefail", "-c", self.adapt(command)],

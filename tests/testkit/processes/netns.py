@@ -16,6 +16,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from tests.testkit.waiting import HANG_LIMIT
+
 NEEDED = ("ip", "unshare", "nsenter", "setpriv", "mount")
 PREFIX = "10.77.0"
 UNUSED = "02:00:00:00:00:ff"  # the address of no interface
@@ -31,7 +33,9 @@ def unavailable() -> str | None:
     missing = [name for name in NEEDED if shutil.which(name) is None]
     if missing:
         return f"not installed: {', '.join(missing)}"
-    done = subprocess.run([*UNSHARE, "sh", "-c", _PROBE], capture_output=True, text=True, timeout=20, check=False)
+    done = subprocess.run(
+        [*UNSHARE, "sh", "-c", _PROBE], capture_output=True, text=True, timeout=HANG_LIMIT, check=False
+    )
     return None if done.returncode == 0 else f"cannot create namespaces: {done.stderr.strip()}"
 
 

@@ -95,7 +95,7 @@ class Reader:
                 return None
             return True
 
-        wait_for(f"the shown result of `{step}`", is_as_shown, within=90, poll=1)
+        wait_for(f"the shown result of `{step}`", is_as_shown, poll=1)
 
     def attempt(self, machine: str, command: str) -> tuple[int, str]:
         """Return the exit code and the output of a command."""

@@ -20,7 +20,6 @@ from tests.testkit.processes.cluster import (
 )
 from tests.testkit.processes.installed import Terminal
 
-COMMAND_WITHIN = 240.0  # seconds; a revocation waits for the hosts
 _PREPARED = ". cluster/admin.env; "
 _PATIENT = f'performance {{ raft_multiplier = {RAFT_MULTIPLIER}, rpc_hold_timeout = "{HELD_FOR}s" }}\n'
 _SSH = """#!/bin/sh
@@ -74,14 +73,12 @@ class Region(Cluster):
     def type(self, *commands: str, fails: bool | None = False, **values: str) -> str:
         """Type commands in a shell with ``admin.env``."""
         lines = (_PREPARED + each for each in commands)
-        return self.shell.type(*lines, fails=fails, within=COMMAND_WITHIN, **values)
+        return self.shell.type(*lines, fails=fails, **values)
 
-    def attempt(self, command: str, *, within: float) -> tuple[int, str]:
+    def attempt(self, command: str) -> tuple[int, str]:
         """Type a command that may fail, and return its exit code and output."""
         self._tell(f"  {self.directory.name}# {command}")
-        printed, _, code = self.shell.run(f"{_PREPARED}set +e; {command}; printf '\\n%s' $?", within=within).rpartition(
-            "\n"
-        )
+        printed, _, code = self.shell.run(f"{_PREPARED}set +e; {command}; printf '\\n%s' $?").rpartition("\n")
         return int(code), printed
 
     def read(self, path: str) -> Any:

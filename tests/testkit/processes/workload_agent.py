@@ -11,7 +11,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.testkit.processes.cluster import ENDS_WITHIN, READY_WITHIN, ROOT, WITHOUT_RICH, agent_command, dies_with_us
+from tests.testkit.processes.cluster import ROOT, WITHOUT_RICH, agent_command, dies_with_us
+from tests.testkit.waiting import HANG_LIMIT
 
 
 class WorkloadAgent:
@@ -28,7 +29,7 @@ class WorkloadAgent:
         self.log_file = directory / "workload.log"
         self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notices.bind(os.fspath(directory / "notify"))
-        self._notices.settimeout(READY_WITHIN)
+        self._notices.settimeout(HANG_LIMIT)
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Self:
@@ -83,7 +84,7 @@ class WorkloadAgent:
     def stop(self) -> int:
         """Send SIGTERM and return the exit code."""
         self.process.terminate()
-        return self.process.wait(timeout=ENDS_WITHIN)
+        return self.process.wait(timeout=HANG_LIMIT)
 
 
 def host(directory, *flags):

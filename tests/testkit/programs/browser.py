@@ -7,9 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, sync_playwright
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+from tests.testkit.waiting import HANG_LIMIT
 
 CHROMIUM = shutil.which("chromium")  # Debian's package
+
+expect.set_options(timeout=1000 * HANG_LIMIT)
 
 
 @contextmanager
@@ -26,6 +30,7 @@ def running_browser() -> Iterator[Browser]:
 def new_page(browser: Browser) -> Page:
     """Open a tab in a new profile. Its timers wait at most a second, so that no test waits for the page's next look."""
     page = browser.new_page(viewport={"width": 1280, "height": 900})
+    page.set_default_timeout(1000 * HANG_LIMIT)
     page.add_init_script("{ const real = setTimeout; setTimeout = (task, ms) => real(task, Math.min(ms, 1e3)); }")
     return page
 

@@ -45,7 +45,7 @@ ANY_SERVICE = {
     "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME": "#",
 }
 JAVA_OPTIONS = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-Xmx128m")
-ENDS_WITHIN = 20.0  # seconds that a program may take to stop
+ENDS_WITHIN = 20.0  # seconds after which a program that does not stop is killed
 LOG_TAIL = 30  # lines shown of each program when something fails
 # No systemd runs here, so this sends the signal that Debian's unit sends. A restart is the work of ``units.py``.
 SYSTEMCTL = """#!/bin/sh

@@ -19,7 +19,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caserver.host.signer.settings import SIGNER_NAME
 from tests.testkit.builders.pods import proven
 from tests.testkit.processes.cluster import (
-    ENDS_WITHIN,
     ROOT,
     WITHOUT_RICH,
     agent_command,
@@ -28,13 +27,13 @@ from tests.testkit.processes.cluster import (
     give_back,
     wait_for,
 )
+from tests.testkit.waiting import HANG_LIMIT
 
 CERTIFICATES = "/apis/certificates.k8s.io"
 BUNDLE = f"{CERTIFICATES}/v1beta1/clustertrustbundles/{SIGNER_NAME.replace('/', ':')}:roots"
 _USERS = 'admin,admin,1,"system:masters"\nkubelet,system:node:node,2,"system:nodes"\n'
 _GATES = "PodCertificateRequest=true,ClusterTrustBundle=true,ClusterTrustBundleProjection=true"
 _VERSIONS = "certificates.k8s.io/v1alpha1=true,certificates.k8s.io/v1beta1=true"
-_STARTS_WITHIN = 180  # seconds, on a busy machine
 _RBAC = "/apis/rbac.authorization.k8s.io/v1"
 _PLACES = {
     "ServiceAccount": "/api/v1/namespaces/caserver/serviceaccounts",
@@ -87,7 +86,7 @@ class APIServer:
             except OSError:
                 return None
 
-        wait_for("the API server", is_ready, within=_STARTS_WITHIN, poll=0.2)
+        wait_for("the API server", is_ready, poll=0.2)
 
     def kill(self) -> None:
         if self._process is not None:
@@ -96,7 +95,9 @@ class APIServer:
     def send(self, method: str, path: str, body: Any = None, user: str = "admin") -> requests.Response:
         headers = {"Authorization": f"Bearer {user}"}
         headers |= {"Content-Type": "application/merge-patch+json"} if method == "PATCH" else {}
-        return self._http.request(method, self.url + path, json=body, headers=headers, verify=self.ca_file, timeout=60)
+        return self._http.request(
+            method, self.url + path, json=body, headers=headers, verify=self.ca_file, timeout=HANG_LIMIT
+        )
 
     def call(self, method: str, path: str, body: Any = None, user: str = "admin") -> Any:
         answer = self.send(method, path, body, user)
@@ -234,7 +235,7 @@ class SignerProcess:
     def page(self, path: str) -> str | None:
         """Return the text of a page; None unless its status is 200."""
         try:
-            answer = requests.get(f"http://127.0.0.1:{self._port}{path}", timeout=ENDS_WITHIN)
+            answer = requests.get(f"http://127.0.0.1:{self._port}{path}", timeout=HANG_LIMIT)
         except OSError:
             return None
         return answer.text if answer.ok else None

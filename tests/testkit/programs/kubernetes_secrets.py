@@ -13,9 +13,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tests.testkit.processes.cluster import ENDS_WITHIN, wait_for
+from tests.testkit.processes.cluster import wait_for
 from tests.testkit.programs.helm import render
 from tests.testkit.programs.kubernetes import APIServer
+from tests.testkit.waiting import HANG_LIMIT
 
 Files = Mapping[str, bytes]  # the keys of a Secret
 _ACCOUNT = "caserver-signer"
@@ -125,7 +126,7 @@ def tls_server(address: tuple[str, int], files_at: Callable[[str], Files]) -> It
     class Handler(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             context = context_with(*files_at(self.request.getsockname()[0]).items())
-            self.request.settimeout(ENDS_WITHIN)
+            self.request.settimeout(HANG_LIMIT)
             with suppress(OSError), context.wrap_socket(self.request, server_side=True) as connection:
                 connection.sendall(b"x")
                 connection.recv(1)

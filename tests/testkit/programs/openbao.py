@@ -24,9 +24,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, give_back, wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 ROOT_TOKEN = "may-do-everything"
-READY_WITHIN = 60.0  # seconds; raft storage needs its first election
 POLL = 0.02
 HTTP_ACTIVE, HTTP_SEALED, HTTP_UNINITIALISED = 200, 503, 501
 
@@ -108,7 +108,7 @@ class Server:
             return
         with contextlib.suppress(ProcessLookupError):
             self.process.send_signal(how)
-        self.process.wait(timeout=60)
+        self.process.wait(timeout=HANG_LIMIT)
         self.process = None
 
     def pause(self) -> None:
@@ -129,7 +129,7 @@ class Server:
 
     def wait(self, *statuses: int) -> None:
         """Wait until sys/health returns one of these statuses."""
-        end = time.monotonic() + READY_WITHIN
+        end = time.monotonic() + HANG_LIMIT
         while (seen := self.health()) not in statuses:
             ended = self.process is None or self.process.poll() is not None
             if ended or time.monotonic() > end:
@@ -144,7 +144,7 @@ class Server:
         *,
         token: str | None = None,
         namespace: str = "",
-        timeout: float = 30.0,
+        timeout: float = HANG_LIMIT,
     ) -> tuple[int, Any]:
         """Send a request; return the status and the body, parsed if it is JSON."""
         headers = {"X-Vault-Token": self.token if token is None else token}

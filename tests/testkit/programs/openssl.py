@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.testkit.rigs.nodes import split_chain
+from tests.testkit.waiting import HANG_LIMIT
 
 SUBJECT = "/C=US/ST=California/L=San Francisco/O=Example/CN=localhost"
 
@@ -28,7 +29,7 @@ class OwnRoot:
 
 def run(*arguments: str) -> str:
     """Run openssl and return its output; AssertionError with its error message."""
-    done = subprocess.run(["openssl", *arguments], capture_output=True, text=True, check=False, timeout=60)
+    done = subprocess.run(["openssl", *arguments], capture_output=True, text=True, check=False, timeout=HANG_LIMIT)
     assert done.returncode == 0, f"openssl {' '.join(arguments)}: {done.stderr}"
     return done.stdout
 
@@ -69,6 +70,6 @@ def accepts(directory: Path, chain: str, *roots: str) -> bool:
     untrusted = ["-untrusted", str(directory / "rest")] if rest else []
     command = ["openssl", "verify", "-x509_strict", "-no-CApath", "-no-CAstore", "-CAfile", str(directory / "roots")]
     done = subprocess.run(
-        [*command, *untrusted, str(directory / "leaf")], capture_output=True, text=True, check=False, timeout=60
+        [*command, *untrusted, str(directory / "leaf")], capture_output=True, text=True, check=False, timeout=HANG_LIMIT
     )
     return done.returncode == 0

@@ -16,18 +16,9 @@ from urllib.parse import urlencode
 
 import yaml
 
-from tests.testkit.processes.cluster import (
-    ANSWERS_WITHIN,
-    LOOPBACK,
-    READY_WITHIN,
-    ROOT,
-    SLOW_POLL,
-    dies_with_us,
-    free_ports,
-    give_back,
-    wait_for,
-)
+from tests.testkit.processes.cluster import LOOPBACK, ROOT, SLOW_POLL, dies_with_us, free_ports, give_back, wait_for
 from tests.testkit.traffic.callers import wait_until_accepted
+from tests.testkit.waiting import HANG_LIMIT
 
 MONITORING = ROOT / "deploy" / "monitoring"
 ALERTS = MONITORING / "caserver-alerts.yml"
@@ -45,7 +36,7 @@ class Prometheus:
 
     def get(self, path: str, **query: object) -> Any:
         """Return the data of an answer; OSError while Prometheus starts."""
-        with closing(HTTPConnection(LOOPBACK, self.port, timeout=ANSWERS_WITHIN)) as connection:
+        with closing(HTTPConnection(LOOPBACK, self.port, timeout=HANG_LIMIT)) as connection:
             connection.request("GET", f"/api/v1/{path}?{urlencode(query)}")
             response = connection.getresponse()
             body = response.read()
@@ -69,7 +60,7 @@ class Prometheus:
                 return alert["annotations"]["runbook_url"].removeprefix("caserver/docs/")
         return None
 
-    def wait_for_all(self, metric: str, value: float, *, within: float = READY_WITHIN) -> None:
+    def wait_for_all(self, metric: str, value: float, *, within: float = HANG_LIMIT) -> None:
         """Wait until each series of a metric has this value in a scrape that begins from now on."""
         every = f"count(timestamp({metric}) > {time.time()} and {metric} == {value}) == count({metric})"
         wait_for(f"{metric} == {value}", lambda: self.query(every) or None, within=within, poll=SLOW_POLL)

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Self
 
 from tests.testkit.builders.web_certs import Pair, client_context
-from tests.testkit.programs.examples import ENDS_WITHIN, Machine
+from tests.testkit.programs.examples import Machine
 from tests.testkit.traffic.callers import ETCD, MQTT, Dialogue, served_leaf, wait_until_accepted
+from tests.testkit.waiting import HANG_LIMIT
 
 
 class Unit:
@@ -72,7 +73,7 @@ class Unit:
                 following.replace(self._pipe)
                 self.restarts.append((began := time.monotonic(), math.inf))
                 self._process.terminate()
-                self._process.wait(ENDS_WITHIN)
+                self._process.wait(HANG_LIMIT)
                 self._start()
                 self.wait_until_started()
                 self.restarts[-1] = began, time.monotonic()

@@ -29,7 +29,7 @@ class Access:
     def wrapped_token(self) -> str:
         """Return a wrapping token that contains a new token."""
         headers = {"X-Vault-Token": self.server.token, "X-Vault-Wrap-TTL": "1h"}
-        _, answer = self.server._exchange("POST", "auth/token/create", {"policies": [self.name]}, headers, timeout=30)
+        _, answer = self.server._exchange("POST", "auth/token/create", {"policies": [self.name]}, headers)
         return str(answer["wrap_info"]["token"])
 
     def facts(self, token: str) -> Any:

@@ -43,11 +43,11 @@ from tests.testkit.doubles.fakes import SkewedClock, timeout_by_sleep
 from tests.testkit.processes.cluster import HELD_FOR, LOOPBACK, free_ports, give_back
 from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
 from tests.testkit.rigs.nodes import csr_for
+from tests.testkit.waiting import HANG_LIMIT
 
 Value = TypeVar("Value")
 SECRET = bytes(range(32))
 MULTIPLIER = 4  # no needless elections, although three servers share a process
-WITHIN = 90.0  # seconds of real time for every wait
 
 
 class SteppedClock:
@@ -128,7 +128,7 @@ class Member:
                 value = await self.raft.changed(select, value)
             return value
 
-        return await asyncio.wait_for(wait(), WITHIN)
+        return await asyncio.wait_for(wait(), HANG_LIMIT)
 
     def set_wall(self, seconds: float) -> None:
         """Set the wall clock of this server wrong by so many seconds."""

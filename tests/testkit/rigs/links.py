@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 from caserver.server.keys.keyring import Keyring
 from caserver.server.raft.links.streams import Streams
 from caserver.server.raft.messages import Message, Vote
+from tests.testkit.waiting import HANG_LIMIT
 
 NAMES = ("n1", "n2", "n3")
 KEYRING = Keyring([bytes(range(32))])
 FOREIGN = Keyring([bytes(32)])
-WITHIN = 60.0  # seconds; far more than an idle machine needs
 VOTE = Vote(7)
 
 
@@ -34,7 +34,7 @@ async def stop(*nodes: Node) -> None:
         await node.streams.wait_closed()
 
 
-async def until(condition: Callable[[], object], seconds: float = WITHIN) -> None:
+async def until(condition: Callable[[], object], seconds: float = HANG_LIMIT) -> None:
     async with asyncio.timeout(seconds):
         while not condition():  # noqa: ASYNC110  # what is waited for happens inside the streams
             await asyncio.sleep(0.005)

@@ -35,8 +35,8 @@ from tests.testkit.programs.vault import THREADS, VaultLab
 from tests.testkit.rigs.assembled import assembled
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import KEYRING, TRUST_DOMAIN, csr_for, initial_configuration, operator_root
+from tests.testkit.waiting import HANG_LIMIT
 
-WITHIN = 60.0  # seconds of real time
 UNLIMITED = {"CSRMaxPerSecond": 0}
 
 
@@ -85,7 +85,7 @@ class Leader:
         self.clock.step(timedelta(seconds=100))
         pending = _pending(self.log.state, self.log.leadership)
         while pending:
-            pending = await asyncio.wait_for(self.log.changed(_pending, pending), WITHIN)
+            pending = await asyncio.wait_for(self.log.changed(_pending, pending), HANG_LIMIT)
 
 
 @asynccontextmanager
@@ -104,7 +104,7 @@ async def leading(lab: VaultLab) -> AsyncIterator[Leader]:
     running = asyncio.ensure_future(authority.run())
     guarding = asyncio.ensure_future(authority.clock_guard.watch(lambda: asyncio.sleep(0, result=False)))
     try:
-        await asyncio.wait_for(log.changed(_root, None), WITHIN)
+        await asyncio.wait_for(log.changed(_root, None), HANG_LIMIT)
         yield Leader(log, authority, clock, built.dispatcher)
     finally:
         for task in (running, guarding):

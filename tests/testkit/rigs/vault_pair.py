@@ -25,6 +25,7 @@ from tests.testkit.programs.vault import VaultLab
 from tests.testkit.rigs.assembled import assembled
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import CLUSTER_ID, KEYRING, WithoutHandshakes
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @dataclass
@@ -72,7 +73,7 @@ async def vault_pair(lab: VaultLab, directory: Path, **settings: object) -> Asyn
         members.append(Member(log, clock, server))
     tasks = [asyncio.ensure_future(member.server.authority.run()) for member in members]
     try:
-        await asyncio.wait_for(first.changed(lambda state, _: state.active_root, None), 20)
+        await asyncio.wait_for(first.changed(lambda state, _: state.active_root, None), HANG_LIMIT)
         yield members
     finally:
         for task in tasks:

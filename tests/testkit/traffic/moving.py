@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 from caserver.pki.certificates import load_certificate
-from tests.testkit.processes.cluster import ANSWERS_WITHIN, MANAGEMENT, Node, Reply
+from tests.testkit.processes.cluster import MANAGEMENT, Node, Reply
 from tests.testkit.processes.installed import NAMES, Installed
 from tests.testkit.programs.examples import Machine
 from tests.testkit.rigs.nodes import split_chain
@@ -29,6 +29,7 @@ from tests.testkit.traffic import callers, handshake
 from tests.testkit.traffic.callers import Callers
 from tests.testkit.traffic.handshake import Proxy
 from tests.testkit.traffic.service_mesh import PYTHON, WITH_GO, Traffic, two_hosts
+from tests.testkit.waiting import HANG_LIMIT
 
 Get = Callable[[str, str], Reply]
 PAUSE = 0.08  # seconds between two connections of a client
@@ -81,7 +82,7 @@ class Address:
             return Reply(response.status, {}, response.read())
 
         kind = partial(HTTPSConnection, context=self.tls) if self.tls else HTTPConnection
-        with closing(kind(self.address, timeout=ANSWERS_WITHIN)) as connection:
+        with closing(kind(self.address, timeout=HANG_LIMIT)) as connection:
             yield get
 
     def serve(self, services: Iterable[Service], *, leaves: bool = True) -> None:

@@ -16,8 +16,9 @@ from caserver.common.environment import Workers
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.leaf_cache import RENEWALS_MAX, LeafCache
 from tests.testkit.keys import key_pem
-from tests.testkit.rigs.in_process import WITHIN, Member
+from tests.testkit.rigs.in_process import Member
 from tests.testkit.traffic.handshake import Proxy, shake
+from tests.testkit.waiting import HANG_LIMIT
 
 KEY = "ec-256"  # of CSRs from ``csr_for``
 PAUSE = 0.2  # seconds between two requests of one proxy, to limit the load
@@ -127,9 +128,9 @@ class Mesh:
                 await self._moved.wait()
 
         try:
-            await asyncio.wait_for(wait(), WITHIN)
+            await asyncio.wait_for(wait(), HANG_LIMIT)
         except TimeoutError:
-            raise AssertionError(f"{self.step}: waited {WITHIN:g} s for {event}") from None
+            raise AssertionError(f"{self.step}: waited {HANG_LIMIT:g} s for {event}") from None
         assert not self.failures, self.failures
 
     async def fetch(self, sidecar: Sidecar) -> None:

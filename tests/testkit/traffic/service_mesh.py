@@ -28,10 +28,10 @@ from tests.testkit.processes.cluster import CONFIGURATION, LOOPBACK, SLOW_POLL, 
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.examples import ANY_SERVICE, EXAMPLES, Machine, application, run_envoy, run_go, run_nginx
 from tests.testkit.traffic.callers import Callers, converse, shake, wait_until_accepted
+from tests.testkit.waiting import HANG_LIMIT
 
 PAUSE = 0.04  # seconds between two connections of a client
 KILL_WITHIN = 2.0  # seconds until the next kill of an agent
-MOVED_WITHIN = 120.0  # seconds until all services have new certificates
 NGINX, PYTHON, ENVOY = 8443, 8445, 8446  # ports in the examples
 GO = 8444  # that of HAProxy, which does not run here
 SERVERS = (NGINX, PYTHON, ENVOY)
@@ -106,7 +106,7 @@ class Traffic(Hosts):
         """Return what each client has made since it had made those in ``since``."""
         return {name: count - since[name] for name, count in self.clients.counts().items()}
 
-    def wait_until_left(self, issuers: set[str], *, within: float = MOVED_WITHIN) -> None:
+    def wait_until_left(self, issuers: set[str], *, within: float = HANG_LIMIT) -> None:
         """Wait until no certificate of these issuers is in use."""
         wait_for("new certificates", lambda: self.issuers().isdisjoint(issuers) or None, within=within, poll=SLOW_POLL)
 
@@ -117,7 +117,7 @@ class Traffic(Hosts):
             self.check()
             return min(self.handshakes(since).values()) >= count or None
 
-        wait_for("handshakes", has_made, within=MOVED_WITHIN)
+        wait_for("handshakes", has_made)
 
     def check(self) -> None:
         """Fail unless every handshake succeeded."""

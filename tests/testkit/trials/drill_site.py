@@ -12,12 +12,13 @@ from pathlib import Path
 
 from tests.testkit.builders.forgery import Forgery
 from tests.testkit.manual import blocks
-from tests.testkit.processes.cluster import LOOPBACK, READY_WITHIN, SLOW_POLL, Value, free_ports, give_back, wait_for
+from tests.testkit.processes.cluster import LOOPBACK, SLOW_POLL, Value, free_ports, give_back, wait_for
 from tests.testkit.processes.installed import Installed, Terminal, commands_of
 from tests.testkit.programs.examples import Machine
 from tests.testkit.programs.prometheus import Prometheus, prometheus
 from tests.testkit.traffic.callers import Callers
 from tests.testkit.traffic.service_mesh import ENVOY, NGINX, PAUSE, PYTHON, Mesh, service_mesh
+from tests.testkit.waiting import HANG_LIMIT
 
 BACKUPS = "/var/lib/caserver-backups"
 SNAPSHOT = {"interval": "2s", "retain": 100, "dir": BACKUPS}
@@ -70,7 +71,7 @@ class Site:
         roots = "".join(self.bundles())
         assert not any(each.root_pem in roots for each in self.withdrawn), "a host trusts a withdrawn root again"
 
-    def wait_for(self, event: str, probe: Callable[[], Value], *, within: float = READY_WITHIN) -> Value:
+    def wait_for(self, event: str, probe: Callable[[], Value], *, within: float = HANG_LIMIT) -> Value:
         """Wait until ``probe`` returns a true value, but fail as soon as the traffic does."""
 
         def checked() -> Value | None:

@@ -20,9 +20,9 @@ from tests.testkit.manual import DOCS, page
 from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal, commands_of
-from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import BACKUPS, PROGRAMS, Site
 from tests.testkit.trials.theft_drills import stolen_host, stolen_key, stolen_token
+from tests.testkit.waiting import HANG_LIMIT
 
 NOTICED_WITHIN = 45.0  # seconds until a host has a new trust bundle although its server hangs
 RELOADED_WITHIN = 15.0  # seconds from new files to the reload; stolen-root.md says to wait so long
@@ -219,12 +219,11 @@ def _distrust(site: Site, terminal: Terminal, forgery: Forgery) -> None:
     site.wait_for(
         "a withdrawal that breaks no service",
         lambda: BREAKS not in str(leader.put(path, token=site.servers.token).json()),
-        within=MOVED_WITHIN,
     )
     plan = terminal.type(*dry_run, ROOT_ID=root_id)
     assert BREAKS not in plan, plan
     # Only the reloads may be left, unless the servers say that they cannot know.
-    site.mesh.wait_until_left(former, within=MOVED_WITHIN if "unknown" in plan else RELOADED_WITHIN)
+    site.mesh.wait_until_left(former, within=HANG_LIMIT if "unknown" in plan else RELOADED_WITHIN)
     site.prometheus.wait_for_all("caserver_workload_commands", 0, within=RELOADED_WITHIN)
     site.check()
 

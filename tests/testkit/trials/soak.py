@@ -38,7 +38,6 @@ SIGNING_LIMIT = 100  # leaves a second; the services of a lost server request ne
 BURST = 2 * SIGNING_LIMIT  # the limiter lets all callers together get two seconds ahead
 HANDSHAKES = 100  # a second, if the machine keeps up
 KILL_WITHIN = 0.4  # seconds from the request to the kill; a rotation takes 50 to 300 ms
-MOVED_WITHIN = 180.0  # seconds until every service has a leaf of the new root
 _WINDOW = 5  # seconds over which the signing rate is judged
 _RETRY = 0.2  # seconds after a lost connection
 
@@ -232,7 +231,7 @@ def soak(
         for name, path, body in changes(vault, trust_domain)[:rotations]:
             began = time.monotonic()
             index = _rotate(cluster, mesh, path, body, kill_after=chance.uniform(0.0, KILL_WITHIN))
-            wait_for("new leaves", partial(mesh.all_newer_than, index), within=MOVED_WITHIN)
+            wait_for("new leaves", partial(mesh.all_newer_than, index))
             tell(f"{name}: every service has moved after {time.monotonic() - began:.0f} s; {dict(mesh.counts)}")
             mesh.check()
     mesh.check()

@@ -26,7 +26,7 @@ from tests.testkit.processes.cluster import SLOW_POLL, Cluster, Node, wait_for
 from tests.testkit.processes.installed import Terminal
 from tests.testkit.programs.examples import Machine
 from tests.testkit.traffic.moving import FromInit
-from tests.testkit.traffic.service_mesh import MOVED_WITHIN, SERVERS, Mesh, service_mesh
+from tests.testkit.traffic.service_mesh import SERVERS, Mesh, service_mesh
 from tests.testkit.trials.planted import Planted, partner_command
 
 RUNBOOK = "runbooks/stolen-server.md"
@@ -67,7 +67,7 @@ class Admin:
             (self._servers.on(node).root / "pid").write_text(str(node.process.pid))
         printed = ""
         for each in commands:
-            own = self._terminal.type(f". cluster/admin.env; {each}", fails=fails, within=MOVED_WITHIN, **values)
+            own = self._terminal.type(f". cluster/admin.env; {each}", fails=fails, **values)
             compare(each, own.replace(str(self._terminal.root), ""))
             printed += own
         return printed

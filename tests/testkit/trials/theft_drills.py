@@ -12,7 +12,6 @@ from tests.testkit.builders.forgery import Forgery
 from tests.testkit.builders.web_certs import Pair, client_context
 from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal, commands_of
-from tests.testkit.traffic.service_mesh import MOVED_WITHIN
 from tests.testkit.trials.drill_site import PROGRAMS, Site
 from tests.testkit.trials.planted import DOMAIN, Planted, partner_command
 
@@ -112,19 +111,19 @@ def _revoke(site: Site, node: Node, commands: list[str], **values: str) -> None:
         terminal.run(f"caserver cluster transfer-leader {servers.followers()[0].name}")
     leader, before = servers.leader(), _active_root(node)
     with ThreadPoolExecutor() as pool:
-        typing = pool.submit(terminal.type, *commands, fails=None, within=2 * MOVED_WITHIN, **values)
+        typing = pool.submit(terminal.type, *commands, fails=None, **values)
         site.wait_for("the rotation", lambda: typing.done() or _active_root(node) != before)
         assert not typing.done(), typing.result()
         assert "RevocationUnfinished" in terminal.run(DOCTOR, fails=True)
         servers.kill(leader)
         site.alerted("CaserverDegraded", code="RevocationUnfinished")
         servers.start(leader)
-        site.wait_for("the end of the command", typing.done, within=2 * MOVED_WITHIN)
+        site.wait_for("the end of the command", typing.done)
     printed = typing.result()
     is_restored = node.get("/v1/connect/ca/roots").headers["x-caserver-restored"] != "0"
     if is_restored and UNKNOWN in printed:  # the ledger lacks leaves after the restores of other drills
         assert "Not finished" in printed, printed
-        printed = terminal.type("caserver revoke -continue -force", within=MOVED_WITHIN)
+        printed = terminal.type("caserver revoke -continue -force")
     assert "Revoked: " in printed, printed
     assert "Revoked: " in terminal.type(*skip_away)  # too late, and harmless
 

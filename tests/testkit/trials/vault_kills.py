@@ -17,7 +17,6 @@ from tests.testkit.processes.cluster import CONFIGURATION, Cluster, Node, wait_f
 from tests.testkit.programs.openbao import Server, unique
 
 DELAY_MAX = 0.6  # seconds from the request to the kill; such a rotation takes about 300 ms
-CLEAN_WITHIN = 240.0  # seconds; a new leader observes its clock for a minute before it removes anything
 CLEAN_POLL = 1.0  # seconds; each probe lists the keys of all engines
 
 
@@ -60,7 +59,7 @@ def kill_leaders(
         check_invariants(cluster, witness)
         status = change.result().status
         tell(f"kill {number + 1} of {kills} after {delay * 1000:.0f} ms: status {status} for the change")
-    wait_for("the cleanup in Vault", lambda: is_clean(cluster, server) or None, within=CLEAN_WITHIN, poll=CLEAN_POLL)
+    wait_for("the cleanup in Vault", lambda: is_clean(cluster, server) or None, poll=CLEAN_POLL)
 
 
 def repeat_change(node: Node, body: dict[str, Any]) -> None:

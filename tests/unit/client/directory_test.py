@@ -41,6 +41,7 @@ from tests.testkit.client.identities import (
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 FOREIGN_ROOT = make_root(
     private_key("ec-521"),
@@ -102,14 +103,14 @@ class Pod:
     def after(self, change: Callable[[str], None], text: str) -> None:
         seen = self.source.identities.version
         change(text)
-        assert self.source.wait(seen, 10).version > seen
+        assert self.source.wait(seen, HANG_LIMIT).version > seen
 
     def await_problem(self, text: str) -> None:
         def probe() -> bool | None:
             problem = self.identity.problem
             return (text in problem if text else not problem) or None
 
-        wait_for(f"the problem {text!r}", probe, within=10, poll=0.005)
+        wait_for(f"the problem {text!r}", probe, poll=0.005)
 
     def shows(self, *, new: bool = False, bundle: TrustBundle = BOTH) -> str:
         """Talk to ``shop`` in both directions, and return the issuer of the pod's leaf."""
@@ -134,7 +135,7 @@ def test_an_identity_follows_two_volumes_whatever_the_environment_names(
 
         pod.give_leaf(combined(new=True) + CROSSED)
 
-        wait_for("the new leaf", lambda: pod.shows() == NEW_NAME or None, within=5)
+        wait_for("the new leaf", lambda: pod.shows() == NEW_NAME or None)
 
 
 @pytest.mark.quick(cases=2)
@@ -300,7 +301,7 @@ def test_a_start_waits_for_both_files(tmp_path: Path) -> None:
     project(tmp_path / "roots", {"roots.pem": OLD})
     project(tmp_path / "leaf", {"combined.pem": combined()})
 
-    with Identity("web", source=source, timeout=10) as identity:
+    with Identity("web", source=source, timeout=HANG_LIMIT) as identity:
         assert identity.problem == ""
 
 

@@ -16,11 +16,12 @@ from caserver.client.trust import fingerprint
 from caserver.common.environment import SystemClock
 from caserver.common.text.fields import Secret
 from tests.testkit.builders.mesh import TRUST_DOMAIN
-from tests.testkit.client.feeds import HOUR, WITHIN, advance, feeding, leaves, replaced, until
+from tests.testkit.client.feeds import HOUR, advance, feeding, leaves, replaced, until
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.traffic.handshake import Proxy, shake
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @pytest.fixture
@@ -209,7 +210,7 @@ def test_closing_ends_a_blocking_query(ca: FakeCA) -> None:
         feed.close()
         threads = [each for each in threading.enumerate() if each.name == THREADS]
         for each in threads:
-            each.join(WITHIN)
+            each.join(HANG_LIMIT)
 
         assert not any(each.is_alive() for each in threads)
 

@@ -20,6 +20,7 @@ from tests.testkit.client.feeds import advance, leaves
 from tests.testkit.client.logins import Cluster
 from tests.testkit.doubles.fake_ca import GRANTS, SIGN, FakeCA, serving
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
+from tests.testkit.waiting import HANG_LIMIT
 
 MINUTE, HOUR = 60, 3600
 LACKS = "Permission denied: token with AccessorID '{}' lacks permission 'service:write' on \"{}\""
@@ -173,4 +174,4 @@ def test_a_feed_logs_in_again_after_a_refusal_inside_an_answer(path: str, tmp_pa
 
         advance(ca, 10)
 
-        assert cluster.began.wait(5)
+        assert cluster.began.wait(HANG_LIMIT)

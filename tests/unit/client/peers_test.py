@@ -27,6 +27,7 @@ from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 OURS, A, B = Domain("ours.example", "ec-256"), Domain("a.example"), Domain("b.example", "ec-521")
 WEB, API = (f"spiffe://ours.example/ns/default/dc/dc1/svc/{name}" for name in ("web", "api"))
@@ -186,7 +187,7 @@ def test_partners_come_from_a_directory(tmp_path):
 
         seen = source.identities.version
         write_files(workload, tmp_path, found.leaves["web"], found.bundle)
-        assert source.wait(seen, 20).foreign("web") == ()
+        assert source.wait(seen, HANG_LIMIT).foreign("web") == ()
         assert not accepts(context, A.leaf(), found.bundle)
 
 

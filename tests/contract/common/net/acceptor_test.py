@@ -6,6 +6,7 @@ from contextlib import ExitStack
 from itertools import pairwise
 
 from caserver.common.net.acceptor import Acceptor
+from tests.testkit.waiting import HANG_LIMIT
 
 PAUSE = 0.02  # seconds
 
@@ -25,7 +26,7 @@ async def test_waiting_connections_are_accepted_one_by_one_with_pauses() -> None
         stack.callback(acceptor.close)  # during a pause
         for _ in range(3):
             stack.enter_context(socket.create_connection(address))
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(HANG_LIMIT):
             times = [await admitted.get() for _ in range(3)]
 
     assert all(later - earlier > PAUSE / 2 for earlier, later in pairwise(times))

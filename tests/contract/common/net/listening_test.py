@@ -16,7 +16,7 @@ from caserver.common.net.unix_socket import UnixSocket
 from caserver.server.keys.node_identity import NodeIdentity
 from tests.testkit.rigs.nodes import KEYRING
 from tests.testkit.rigs.resource_limits import no_more_descriptors
-from tests.testkit.waiting import until
+from tests.testkit.waiting import HANG_LIMIT, until
 
 NODES = ("n1", "n2")
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -79,7 +79,7 @@ async def connected(to: Listening, *, source: str = "127.0.0.1", tls: bool = Fal
 
 async def first_bytes(to: Listening, *, source: str = "127.0.0.1", tls: bool = False) -> bytes:
     async with connected(to, source=source, tls=tls) as (reader, _):
-        return await asyncio.wait_for(reader.read(100), 10)
+        return await asyncio.wait_for(reader.read(100), HANG_LIMIT)
 
 
 async def test_connections_above_the_limit_are_refused() -> None:
@@ -283,7 +283,7 @@ async def test_without_free_file_descriptors_the_listener_waits_and_logs_once() 
                 await until(lambda: bool(lines))
                 await asyncio.sleep(0.3)
                 waiting = server.count
-            greeting = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 100), 10)
+            greeting = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 100), HANG_LIMIT)
             client.close()
 
     assert (waiting, greeting) == (0, b"hello")
@@ -327,7 +327,7 @@ async def listening_at(path: Path, limits: Limits) -> AsyncIterator[Listening]:
 async def first_bytes_at(path: Path) -> bytes:
     reader, writer = await asyncio.open_unix_connection(path)
     try:
-        return await asyncio.wait_for(reader.read(100), 10)
+        return await asyncio.wait_for(reader.read(100), HANG_LIMIT)
     finally:
         writer.transport.abort()
 

@@ -26,10 +26,10 @@ from tests.testkit.doubles.identities import Host
 from tests.testkit.doubles.partners import Domain
 from tests.testkit.keys import key_pem
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.program
 
-WITHIN = 30.0  # seconds
 HTTP2 = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions"
 TLS = "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext"
 ECHO = "envoy.extensions.filters.network.echo.v3.Echo"
@@ -133,7 +133,7 @@ async def test_no_handshake_fails_while_root_and_leaf_change(tmp_path: Path, met
         while {await shake(tmp_path, each) for each in clients} != {newest}:
             pass
 
-    async with asyncio.timeout(WITHIN), running(tmp_path, metadata):
+    async with asyncio.timeout(HANG_LIMIT), running(tmp_path, metadata):
         await asyncio.to_thread(wait_for, "Envoy with its secrets", partial(listens, tmp_path))
         await until_served()
         host.renew("web")
@@ -159,7 +159,7 @@ class Visitor:
 
     def _visit(self):
         with socket.socket(socket.AF_UNIX) as plain, suppress(OSError):
-            plain.settimeout(WITHIN)
+            plain.settimeout(HANG_LIMIT)
             plain.connect(str(self.path))
             with self.context.wrap_socket(plain, session=self.session) as connection:
                 connection.sendall(b"hello")
@@ -186,7 +186,7 @@ async def test_a_partner_is_accepted_only_while_its_root_is_listed(tmp_path, roo
     )
     server = await serve(host, ServedSocket(UnixSocket(tmp_path / "agent"), of_everyone("web")))
 
-    async with asyncio.timeout(WITHIN), running(tmp_path, {"disable_spiffe_cert_validation": True}, roots):
+    async with asyncio.timeout(HANG_LIMIT), running(tmp_path, {"disable_spiffe_cert_validation": True}, roots):
         await asyncio.to_thread(wait_for, "Envoy with its secrets", partial(listens, tmp_path))
         assert not await first.is_accepted()
         host.federate({"a.example": old.partner("web"), "b.example": other.partner("web")})
@@ -245,7 +245,7 @@ async def test_envoy_says_which_secrets_it_has_taken_and_which_it_rejects(tmp_pa
     host, agent = Host("web", "client"), Agent()
     server = await agent.serve(host, tmp_path)
 
-    async with asyncio.timeout(WITHIN), running(tmp_path, {}):
+    async with asyncio.timeout(HANG_LIMIT), running(tmp_path, {}):
         await agent.until(first := host.identities.leaves["web"], bundle := host.identities.bundle, rejected=0)
         await asyncio.to_thread(wait_for, "Envoy with its secrets", partial(listens, tmp_path))
         spoil(host)
@@ -265,7 +265,7 @@ async def test_a_secret_that_envoy_has_rejected_is_not_confirmed_after_a_restart
     host, before, after = Host("web", "client"), Agent(), Agent()
     server = await before.serve(host, tmp_path)
 
-    async with asyncio.timeout(WITHIN), running(tmp_path, {}):
+    async with asyncio.timeout(HANG_LIMIT), running(tmp_path, {}):
         await before.until(first := host.identities.leaves["web"], bundle := host.identities.bundle, rejected=0)
         spoil(host)
         await before.until(first, bundle, rejected=1)
@@ -285,7 +285,7 @@ async def test_envoy_gets_rejected_roots_again_until_a_repair_lets_it_take_them(
     server = await agent.serve(host, tmp_path)
     crl.write_text("Envoy reads this file for each change of the roots")
 
-    async with asyncio.timeout(WITHIN), running(tmp_path, {}, checks={"crl": {"filename": str(crl)}}):
+    async with asyncio.timeout(HANG_LIMIT), running(tmp_path, {}, checks={"crl": {"filename": str(crl)}}):
         await agent.until(leaf := host.identities.leaves["web"], bundle := host.identities.bundle, rejected=0)
         away = crl.rename(tmp_path / "away")
         host.add_root()

@@ -16,7 +16,6 @@ pytestmark = pytest.mark.slow
 EXAMPLES = 15
 
 
-@pytest.mark.timeout(900)  # it computes for over a minute, and a busy machine needs many
 def test_answers_match_the_openapi_document(tmp_path: Path) -> None:
     with Cluster(tmp_path, ("n1",), dev=True).start_ready() as cluster:
         summary = fuzz(cluster.nodes[0].url, examples=EXAMPLES, number=seeded(0))

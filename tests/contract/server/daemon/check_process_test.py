@@ -21,6 +21,7 @@ from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.rigs.nodes import csr_for
+from tests.testkit.waiting import HANG_LIMIT
 
 NAMES = ("ec-256", "ec-384")
 CSRS = [x509.load_pem_x509_csr(csr_for("web", key=each).encode()) for each in NAMES]
@@ -45,7 +46,7 @@ class Rig:
 
 
 async def until(is_true):
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(HANG_LIMIT):
         while not is_true():  # noqa: ASYNC110 - another process has no event
             await asyncio.sleep(0.005)
 

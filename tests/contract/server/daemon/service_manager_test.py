@@ -14,16 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.processes.cluster import (
-    ENDS_WITHIN,
-    LOOPBACK,
-    READY_WITHIN,
-    ROOT,
-    dies_with_us,
-    free_ports,
-    wait_for,
-)
+from tests.testkit.processes.cluster import LOOPBACK, ROOT, dies_with_us, free_ports, wait_for
 from tests.testkit.processes.installed import UNIT
+from tests.testkit.waiting import HANG_LIMIT
 
 PROGRAMS = {"script": [str(Path(sys.executable).with_name("caserver"))], "module": [sys.executable, "-m", "caserver"]}
 
@@ -58,7 +51,7 @@ def test_a_server_reports_its_state_and_follows_an_early_reload(program: str, tm
     command = [*PROGRAMS[program], "agent", "-dev", f"-client={LOOPBACK}", f"-http-port={port}"]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(tmp_path / "notify"))
-        systemd.settimeout(READY_WITHIN)
+        systemd.settimeout(HANG_LIMIT)
         with reloaded_early(command, NOTIFY_SOCKET=systemd.getsockname()) as server:
             await_line(server, "settings reloaded")
             assert (UNIT["Type"], systemd.recv(100)) == ("notify", b"READY=1")
@@ -67,7 +60,7 @@ def test_a_server_reports_its_state_and_follows_an_early_reload(program: str, tm
             server.terminate()
 
             assert systemd.recv(100) == b"STOPPING=1"
-            server.communicate(timeout=ENDS_WITHIN)
+            server.communicate(timeout=HANG_LIMIT)
             assert server.returncode == 0
 
 

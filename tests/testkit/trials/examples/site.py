@@ -24,7 +24,6 @@ from caserver.pki.certificates import load_certificate
 from tests.testkit.manual import section, steps
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
-    ANSWERS_WITHIN,
     LOOPBACK,
     MANAGEMENT,
     SLOW_POLL,
@@ -51,6 +50,7 @@ from tests.testkit.traffic.callers import context_of
 from tests.testkit.traffic.service_mesh import FULL
 from tests.testkit.trials.examples.requests import answered
 from tests.testkit.trials.examples.table import PARTNER_CLIENT, PYTHON, SERVERS, UNPROTECTED, Server
+from tests.testkit.waiting import HANG_LIMIT
 
 NEEDS = ("curl", "etcd", "etcdctl", "go", "haproxy", "mosquitto", "mosquitto_pub", "nginx", "psql")
 RESOLVER = next(Path("/usr/lib").glob("*/libnss_wrapper.so"), None)  # gives one process its own hosts file
@@ -131,7 +131,9 @@ class Operator:
     def run(self, line: str) -> str:
         """Run a command as a process, and return its output."""
         command = [sys.executable, "-m", *shlex.split(line)]
-        done = subprocess.run(command, env=self._environ, capture_output=True, text=True, timeout=240, check=False)
+        done = subprocess.run(
+            command, env=self._environ, capture_output=True, text=True, timeout=HANG_LIMIT, check=False
+        )
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 
@@ -296,7 +298,7 @@ class Site:
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=ANSWERS_WITHIN,
+            timeout=HANG_LIMIT,
             check=False,
         )
 

@@ -24,13 +24,13 @@ from tests.testkit.traffic.callers import Callers, wait_until_accepted
 from tests.testkit.trials.federation.site import SPARE, Host, Site
 from tests.testkit.trials.federation.spiffe_service import AUDIENCE
 from tests.testkit.trials.fortnight.peers import Client, Files, accepts
+from tests.testkit.waiting import HANG_LIMIT
 
 GUIDE = "guides/federation.md"
 ROOTS = "/v1/connect/ca/roots"
 SERVICES = {"us": "web", "eu": "billing"}
 REGIONS = {"admin": "us", "eu": "eu"}  # by the prompts of the guide
 ARRIVES_WITHIN = 60.0  # seconds that a withdrawal may take to the programs of the partner
-WITHIN = 180.0  # seconds for any other event
 HOUR = 3600
 STEP = 12 * HOUR  # of the clock
 RENEWED_AFTER = 40 * HOUR  # at the latest, for a leaf of 72 hours
@@ -326,7 +326,7 @@ class Trial:
         before = self._callers.counts()
         self._wait("calls", lambda: all(count >= before[name] + 3 for name, count in self._callers.counts().items()))
 
-    def _wait(self, event: str, probe: Callable[[], object], within: float = WITHIN) -> None:
+    def _wait(self, event: str, probe: Callable[[], object], within: float = HANG_LIMIT) -> None:
         def has_happened() -> object:
             self._check()
             return probe() or None

@@ -18,7 +18,6 @@ from tests.testkit.trials.fortnight.site import Site
 
 HOUR = 3600
 RENEWED_AFTER = 40 * HOUR  # at the latest, for a leaf of 72 hours
-SETTLES_WITHIN = 180.0  # seconds
 DONE, RESTARTING = "done", "restarting"
 
 
@@ -115,7 +114,7 @@ class Trial:
             return not last or None
 
         try:
-            wait_for("the programs", is_complete, within=SETTLES_WITHIN, poll=SLOW_POLL)
+            wait_for("the programs", is_complete, poll=SLOW_POLL)
         except NotInTime as exc:
             raise NotInTime(f"{self._stage}: {exc}: {', '.join(last)}") from None
 

@@ -19,8 +19,8 @@ from tests.testkit.trials.federation.trial import ARRIVES_WITHIN, ROOTS
 from tests.testkit.trials.fortnight.peers import Files
 from tests.testkit.trials.revocation.site import Site
 from tests.testkit.trials.theft_drills import AGENT
+from tests.testkit.waiting import HANG_LIMIT
 
-WITHIN = 300.0  # seconds for any event
 RESTORE = "guides/restore.md"
 ROTATE = "caserver connect ca rotate -wait"
 HOLDERS = "Holders: 5 confirmed, 0 only written, {} unable to report."  # the partner cannot report
@@ -225,7 +225,7 @@ class Trial:
 
         def run() -> tuple[int, str]:
             began = time.monotonic()
-            code, printed = self._us.attempt(command, within=WITHIN)
+            code, printed = self._us.attempt(command)
             seconds = time.monotonic() - began
             try:
                 if refused and not code:
@@ -272,7 +272,9 @@ class Trial:
         before = self._counts()
         self.wait("calls", lambda: all(count >= before[name] + 3 for name, count in self._counts().items()))
 
-    def wait(self, event: str, probe: Callable[[], object], within: float = WITHIN, poll: float = SLOW_POLL) -> None:
+    def wait(
+        self, event: str, probe: Callable[[], object], within: float = HANG_LIMIT, poll: float = SLOW_POLL
+    ) -> None:
         def has_happened() -> object:
             failures = [
                 f"{name}: {errors[0]}" for callers in self._callers for name, errors in callers.errors.items() if errors

@@ -59,6 +59,7 @@ from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.audit_trail import CALLER, LEAF, answering, running_trail
 from tests.testkit.rigs.nodes import KEYRING, Node, build_node, operator_root, running
+from tests.testkit.waiting import HANG_LIMIT
 
 
 def authority_of(node: Node) -> Execute:
@@ -335,7 +336,7 @@ async def test_a_hanging_disk_is_shown(tmp_path: Path) -> None:
         free = threading.Event()
 
         def write(self, records: list[bytes]) -> None:
-            assert self.free.wait(60)
+            assert self.free.wait(HANG_LIMIT)
             super().write(records)
 
     clock, worker = ManualClock(), ThreadWorkers(1)

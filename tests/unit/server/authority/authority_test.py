@@ -29,6 +29,7 @@ from tests.testkit.rigs.nodes import (
     running,
     why_not,
 )
+from tests.testkit.waiting import HANG_LIMIT
 
 
 async def test_the_first_leader_initializes_the_ca() -> None:
@@ -190,7 +191,7 @@ async def test_a_bug_in_the_background_task_is_raised() -> None:
     node.control.failures["prepare"] = ProviderUnavailable("the backend is asleep")
 
     with pytest.raises(LookupError, match="a defect"):
-        await asyncio.wait_for(node.authority.run(), 10)
+        await asyncio.wait_for(node.authority.run(), HANG_LIMIT)
 
 
 async def test_a_new_configuration_can_repair_the_ca() -> None:

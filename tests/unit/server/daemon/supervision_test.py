@@ -5,6 +5,7 @@ import pytest
 import structlog.testing
 
 from caserver.server.daemon.supervision import Supervisor
+from tests.testkit.waiting import HANG_LIMIT
 
 
 async def ends() -> None:
@@ -42,7 +43,7 @@ async def test_work_that_ends_too_early_is_a_failure(work: Callable[[], Awaitabl
     supervisor = Supervisor()
     with structlog.testing.capture_logs() as lines:
         async with supervisor.running("work", work):
-            await asyncio.wait((supervisor.failed,), timeout=10)
+            await asyncio.wait((supervisor.failed,), timeout=HANG_LIMIT)
 
     assert reason in str(supervisor.failed.exception())
     assert [each["work"] for each in lines] == ["work"]
@@ -67,7 +68,7 @@ async def test_leaving_the_context_ends_the_work_without_a_failure() -> None:
 async def test_the_first_of_two_failures_counts() -> None:
     supervisor = Supervisor()
     async with supervisor.running("one", breaks):
-        await asyncio.wait((supervisor.failed,), timeout=10)
+        await asyncio.wait((supervisor.failed,), timeout=HANG_LIMIT)
         async with supervisor.running("two", ends):
             await asyncio.sleep(0.01)
 

@@ -10,8 +10,7 @@ from functools import partial
 import pytest
 
 from caserver.server.raft.mailbox import Answers, Mailbox, settle
-
-GENEROUS = 30.0
+from tests.testkit.waiting import HANG_LIMIT
 
 
 async def test_calls_of_another_thread_run_in_order() -> None:
@@ -25,7 +24,7 @@ async def test_calls_of_another_thread_run_in_order() -> None:
         mailbox.put(done.set)
 
     threading.Thread(target=put_many).start()
-    await asyncio.wait_for(done.wait(), GENEROUS)
+    await asyncio.wait_for(done.wait(), HANG_LIMIT)
     assert seen == list(range(5000))
 
 
@@ -61,7 +60,7 @@ async def test_a_call_that_puts_another_is_not_the_last_one() -> None:
     done = asyncio.Event()
     mailbox = Mailbox(asyncio.get_running_loop())
     mailbox.put(mailbox.put, done.set)
-    await asyncio.wait_for(done.wait(), GENEROUS)
+    await asyncio.wait_for(done.wait(), HANG_LIMIT)
 
 
 async def test_a_call_that_raises_does_not_stop_the_others() -> None:
@@ -73,7 +72,7 @@ async def test_a_call_that_raises_does_not_stop_the_others() -> None:
     fault = ValueError("a defect")
     mailbox.put(partial(_raise, fault))
     mailbox.put(done.set)
-    await asyncio.wait_for(done.wait(), GENEROUS)
+    await asyncio.wait_for(done.wait(), HANG_LIMIT)
     assert reported == [fault]
 
 
@@ -94,7 +93,7 @@ async def test_each_future_without_an_answer_gets_the_substitute_in_time() -> No
     last, first = answers.expect(0.02, lambda _: "last"), answers.expect(0.0, lambda _: "first")
     dropped = answers.expect(0.01, lambda _: "dropped")
     answers.forget(dropped)
-    assert (await asyncio.wait_for(last, GENEROUS), first.result()) == ("last", "first")
+    assert (await asyncio.wait_for(last, HANG_LIMIT), first.result()) == ("last", "first")
     assert not dropped.done()
     answers.give_up_all("stopped")
     assert later.result() == "stopped"
@@ -105,15 +104,15 @@ async def test_a_deadline_before_the_next_one_is_kept() -> None:
     answers = Answers(asyncio.get_running_loop())
     far = answers.expect(600.0, lambda _: "far")
     for _ in range(2):
-        assert await asyncio.wait_for(answers.expect(0.0, lambda _: "near"), GENEROUS) == "near"
+        assert await asyncio.wait_for(answers.expect(0.0, lambda _: "near"), HANG_LIMIT) == "near"
     assert not far.done()
 
 
 async def test_an_answer_of_another_thread_or_its_substitute_arrives() -> None:
     answers = Answers(asyncio.get_running_loop())
-    answered = answers.expect(GENEROUS, lambda _: "nothing")
+    answered = answers.expect(HANG_LIMIT, lambda _: "nothing")
     late = answers.expect(0.0, lambda reason: reason or "no answer in time")
-    stopped = answers.expect(GENEROUS, lambda reason: reason or "no answer in time")
+    stopped = answers.expect(HANG_LIMIT, lambda reason: reason or "no answer in time")
     threading.Thread(target=answers.put, args=(settle, answered, "here")).start()
     assert await answered == "here"
     assert await late == "no answer in time"

@@ -15,6 +15,7 @@ from caserver.server.raft.messages import Message, TimeoutNow
 from caserver.server.raft.ports import Committed, Leadership, NotCommitted, OutcomeUnknown
 from caserver.server.raft.replicated_log import ReplicatedLog, Watchers
 from tests.testkit.rigs.raftlab import Lab, Register, corrupting
+from tests.testkit.waiting import HANG_LIMIT
 
 Log = ReplicatedLog[str, tuple[str, ...], int]
 State = tuple[str, ...]
@@ -131,7 +132,7 @@ async def test_a_broken_link_wakes_watchers_of_links():
     await asyncio.sleep(0)
     leaderships.append(log.leadership)
     log.link("B", False)
-    now = await asyncio.wait_for(waiting, 10)
+    now = await asyncio.wait_for(waiting, HANG_LIMIT)
     leaderships.append(log.leadership)
     log.stop()
 

@@ -13,6 +13,7 @@ from caserver.errors import ReloadFailed
 from caserver.server.api.serving.server import ApiServer, Listener
 from tests.testkit.api.acl_world import MASTER, UNKNOWN, get, guarded, secret_of
 from tests.testkit.api.world import Response, World, running, waiting
+from tests.testkit.waiting import HANG_LIMIT
 
 MEMBERS, NODES, CHECKS = "/v1/agent/members", "/v1/catalog/nodes", "/v1/health/node/"
 METADATA = {"X-Consul-Index", "X-Consul-Knownleader", "X-Consul-Lastcontact"}
@@ -154,7 +155,7 @@ async def test_a_blocking_query_waits_until_a_server_disconnects(path: str) -> N
         await world.clock.advance(5.0)
         assert not asked.done()
         world.log.link("n3", up=False)
-        answered = await asyncio.wait_for(asked, 10)  # the clock is stopped, so no timer can end the query
+        answered = await asyncio.wait_for(asked, HANG_LIMIT)  # the clock is stopped, so no timer can end the query
 
     assert int(answered.headers["X-Consul-Index"]) > index
 
@@ -164,13 +165,13 @@ async def test_blocking_queries_do_not_use_the_raft_thread_and_wake_together() -
         index = (await world.fetch("GET", NODES)).headers["X-Consul-Index"]
         before = world.rafts["n1"].asked
         tasks = [asyncio.ensure_future(world.fetch("GET", f"{NODES}?index={index}&wait=600s")) for _ in range(20)]
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_LIMIT):
             while world.node.blocked.count < len(tasks):  # noqa: ASYNC110 - the count has no event to await
                 await asyncio.sleep(0.001)
         await world.clock.advance(5.0)
         assert world.rafts["n1"].asked == before
         world.log.link("n2", up=False)
-        answers = await asyncio.wait_for(asyncio.gather(*tasks), 10)
+        answers = await asyncio.wait_for(asyncio.gather(*tasks), HANG_LIMIT)
         away = answers[0].headers["X-Consul-Index"]
         world.log.link("n2", up=True)
         back = await world.fetch("GET", f"{NODES}?index={away}&wait=600s")

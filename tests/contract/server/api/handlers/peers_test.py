@@ -13,6 +13,7 @@ from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import ChangeAnswer, NotCommitted, OutcomeUnknown, Verdict
 from tests.testkit.api.operator_routes import AUDIT, CONFIGURATION, GONE, HEALTH, LEARNER, METRICS, read
 from tests.testkit.api.world import running, waiting
+from tests.testkit.waiting import HANG_LIMIT
 
 PEER = "/v1/operator/raft/peer"
 ADD = f"{PEER}?id=n4&address=10.0.0.4"
@@ -182,7 +183,7 @@ async def test_every_answer_follows_the_list():
         index = (await world.fetch("GET", "/v1/catalog/nodes")).headers["X-Consul-Index"]
         blocked = await waiting(world, f"/v1/catalog/nodes?index={index}")
         await world.fetch("PUT", f"{ADD}:8300")
-        assert len(json.loads((await asyncio.wait_for(blocked, 10)).text)) == 4
+        assert len(json.loads((await asyncio.wait_for(blocked, HANG_LIMIT)).text)) == 4
         await world.fetch("DELETE", f"{PEER}?id=n3")
         await world.fetch("DELETE", f"{PEER}?id=n2")
         addresses = ["127.0.0.1:18611", "10.0.0.4:8300"]

@@ -19,6 +19,7 @@ from caserver.server.api.http.incoming import HEAD_MAX
 from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.api.connections import over_tls, serve, until
 from tests.testkit.api.world import World, closed, parsed, running
+from tests.testkit.waiting import HANG_LIMIT
 
 KIB = 1024
 LIVE = b"GET /v1/status/live HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -121,9 +122,9 @@ async def test_requests_over_tls_are_answered_at_once(tmp_path: Path) -> None:
         for size in (0, 5, 0, 40000, 0, 0, 300000, 5, 0):
             body = b"x" * size
             writer.write((request(SIGN, f"Content-Length: {size}") + body) if size else LIVE)
-            answer = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10)
+            answer = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
             (length,) = [int(line[16:]) for line in answer.split(b"\r\n") if line.startswith(b"Content-Length: ")]
-            await asyncio.wait_for(reader.readexactly(length), 10)
+            await asyncio.wait_for(reader.readexactly(length), HANG_LIMIT)
             assert answer.startswith(b"HTTP/1.1 400 " if size else b"HTTP/1.1 200 ")
         writer.write(LIVE * 100 + request("/openapi.json", "Connection: close", method="GET"))
         answers = await asyncio.wait_for(reader.read(), 10)
@@ -168,11 +169,11 @@ async def test_an_endless_head_is_refused() -> None:
     async with running() as world:
         reader, writer = await asyncio.open_connection(*world.server.addresses[0])
         writer.write(b"GET /v1/status/live HTTP/1.1\r\nHost: x\r\n" + field * (HEAD_MAX // len(field) - 2) + b"\r\n")
-        within = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10)
+        within = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
         await closed(writer)
         reader, writer = await asyncio.open_connection(*world.server.addresses[0])
         writer.write(b"GET /v1/status/live HTTP/1.1\r\nHost: x\r\n" + field * 40)
-        beyond = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10)
+        beyond = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
         await closed(writer)
 
     assert within.startswith(b"HTTP/1.1 200 ")
@@ -329,7 +330,7 @@ async def test_a_connection_survives_a_small_unread_body() -> None:
     async with guarded(dev=False) as world:
         reader, writer = await asyncio.open_connection(*world.server.addresses[0])
         writer.write(request("/v1/agent/reload", "Content-Length: 30000"))
-        refused = await asyncio.wait_for(reader.readuntil(b"Permission denied"), 10)
+        refused = await asyncio.wait_for(reader.readuntil(b"Permission denied"), HANG_LIMIT)
         writer.write(b"x" * 30000)
         writer.write(request("/v1/agent/reload", f"X-Consul-Token: {MASTER}", "Content-Length: 0") + LAST)
         answers = await asyncio.wait_for(reader.read(), 10)
@@ -444,7 +445,7 @@ async def test_a_body_with_invalid_chunks_is_refused(body: bytes, late: bool) ->
         reader, writer = await asyncio.open_connection(*world.server.addresses[0])
         writer.write(request(SIGN, *CHUNKED, *(["Expect: 100-continue"] if late else [])))
         if late:
-            assert b" 100 " in await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10)
+            assert b" 100 " in await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
         writer.write(body + b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n")
         answers = await asyncio.wait_for(reader.read(), 10)
         await closed(writer)

@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from caserver.server.api.serving.server import ApiServer, Listener
 from tests.testkit.api.acl_world import MASTER, get, guarded, put
 from tests.testkit.api.world import Response, World, closed, parsed, running
+from tests.testkit.waiting import HANG_LIMIT
 
 PLACES = 20
 LIVE = "/v1/status/live"
@@ -42,8 +43,8 @@ def crowd(world: World, count: int, sent: bytes = b"") -> Iterator[None]:
 
 
 async def answer(reader: asyncio.StreamReader) -> Response:
-    answered = parsed(await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10))
-    answered.body = await asyncio.wait_for(reader.readexactly(int(answered.headers["Content-Length"])), 10)
+    answered = parsed(await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT))
+    answered.body = await asyncio.wait_for(reader.readexactly(int(answered.headers["Content-Length"])), HANG_LIMIT)
     return answered
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from tests.testkit.api.connections import until
 from tests.testkit.api.world import closed, running
+from tests.testkit.waiting import HANG_LIMIT
 
 ROOTS = b"GET /v1/connect/ca/roots HTTP/1.1\r\nHost: x\r\n\r\n"
 LEAF = b"GET /v1/agent/connect/ca/leaf/web?index=0 HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -63,7 +64,7 @@ async def test_a_former_blocking_query_does_not_cost_later_answers() -> None:
         writer.write(BLOCKING.replace(b"stale", b"wait=1s"))
         await until(lambda: world.node.blocked.count)
         await world.clock.advance(2)
-        await asyncio.wait_for(reader.readuntil(b"200 OK"), 10)
+        await asyncio.wait_for(reader.readuntil(b"200 OK"), HANG_LIMIT)
         writer.write(LEAF)
         writer.write_eof()
         assert b"200 OK" in await asyncio.wait_for(reader.read(), 10)

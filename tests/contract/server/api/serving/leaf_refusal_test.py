@@ -13,6 +13,7 @@ from caserver.server.node.overload import FULL, PLACES
 from tests.testkit.api.acl_world import MASTER, guarded, secret_of
 from tests.testkit.api.world import Response, World, closed, parsed
 from tests.testkit.rigs.leaf_rig import overload
+from tests.testkit.waiting import HANG_LIMIT
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 SIGN = "/v1/connect/ca/sign"
@@ -30,7 +31,7 @@ class Client:
         """Send the head of a request and return the answer."""
         lines = [f"{line} HTTP/1.1", "Host: localhost", f"X-Consul-Token: {token}", *headers, "", ""]
         self.writer.write("\r\n".join(lines).encode())
-        head = await asyncio.wait_for(self.reader.readuntil(b"\r\n\r\n"), 10)
+        head = await asyncio.wait_for(self.reader.readuntil(b"\r\n\r\n"), HANG_LIMIT)
         length = int(parsed(head).headers["Content-Length"])
         return parsed(head + await self.reader.readexactly(length))
 

@@ -10,6 +10,7 @@ import pytest_asyncio
 from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.api.connections import serve
 from tests.testkit.api.world import World, closed, parsed
+from tests.testkit.waiting import HANG_LIMIT
 
 ROOTS, OPTIONS = "/v1/connect/ca/roots", "close, caserver-signs"
 
@@ -40,7 +41,7 @@ async def waiting(world: World, path: str, options: str = OPTIONS, version: str 
 
 
 async def head(reader: asyncio.StreamReader):
-    return parsed(await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 10))
+    return parsed(await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), HANG_LIMIT))
 
 
 async def statuses(reader: asyncio.StreamReader) -> list[int]:

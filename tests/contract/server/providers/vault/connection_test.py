@@ -19,9 +19,9 @@ from caserver.server.providers.vault.endpoint import VaultServer
 from caserver.server.providers.vault.lockout import Lockout
 from caserver.server.providers.vault.session import VaultSession
 from tests.testkit.doubles.scripted_tcp import GOOD, OK, Script, dripping, flooding, read_request, saying, serving
+from tests.testkit.waiting import HANG_LIMIT
 
 SHORT = 0.2  # seconds, for calls that must fail
-LONG = 60.0  # for calls that must succeed
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 SLOW_BODIES = {
     "body": dripping(OK + b"Content-Length: 1000000\r\n\r\n", b"x"),
@@ -55,12 +55,12 @@ async def all_at_once(session: Callable[..., VaultSession], count: int) -> list[
 
     def script(connection: socket.socket, _: threading.Event) -> None:
         read_request(connection)
-        together.wait(LONG)
+        together.wait(HANG_LIMIT)
         connection.sendall(GOOD)
 
     with serving(script) as address:
         good = session(address, pool_size=count)
-        return await asyncio.gather(*(good.call("get", "x", deadline=LONG) for _ in range(count)))
+        return await asyncio.gather(*(good.call("get", "x", deadline=HANG_LIMIT) for _ in range(count)))
 
 
 async def test_slow_bodies_block_no_thread(session: Callable[..., VaultSession]) -> None:
@@ -89,7 +89,7 @@ async def test_an_unusable_answer_is_refused(
         one = session(address)
         for _ in range(3):  # more often than the session has connections
             with pytest.raises(ProviderUnavailable, match=problem):
-                await one.call("get", "x", deadline=LONG)
+                await one.call("get", "x", deadline=HANG_LIMIT)
 
 
 async def test_a_session_recovers_from_unusable_answers(session: Callable[..., VaultSession]) -> None:
@@ -101,10 +101,10 @@ async def test_a_session_recovers_from_unusable_answers(session: Callable[..., V
 
     with serving(script) as address:
         one = session(address)
-        for deadline in (SHORT, LONG, LONG):
+        for deadline in (SHORT, HANG_LIMIT, HANG_LIMIT):
             with pytest.raises(ProviderUnavailable):
                 await one.call("get", "x", deadline=deadline)
-        assert (await one.call("get", "x", deadline=LONG)).data == {"x": "y"}
+        assert (await one.call("get", "x", deadline=HANG_LIMIT)).data == {"x": "y"}
 
 
 async def test_a_standby_is_asked_again_while_vault_elects_a_leader(session: Callable[..., VaultSession]) -> None:
@@ -115,4 +115,4 @@ async def test_a_standby_is_asked_again_while_vault_elects_a_leader(session: Cal
         saying(next(replies))(connection, over)
 
     with serving(script) as address:
-        assert (await session(address).call("get", "x", deadline=LONG)).data == {"x": "y"}
+        assert (await session(address).call("get", "x", deadline=HANG_LIMIT)).data == {"x": "y"}

@@ -22,8 +22,9 @@ from tests.testkit.programs.vault_programs import both_programs
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
 )
-from tests.testkit.rigs.vault_leader import WITHIN, leading, matrix
+from tests.testkit.rigs.vault_leader import leading, matrix
 from tests.testkit.traffic.handshake import Proxy, shake
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.slow
 
@@ -61,7 +62,6 @@ def assert_accepted(
         assert [tuple(each) for each in shake(other, newcomer)] == [seen, seen], step
 
 
-@pytest.mark.timeout(600)
 async def test_every_rotation_keeps_connections_working_and_cleans_up(vault: VaultLab, tmp_path: Path) -> None:
     configurations = matrix(vault.server)
     walk = every_pair(list(configurations))
@@ -121,6 +121,6 @@ async def test_a_removed_issuer_is_replaced(vault: VaultLab, lost: str) -> None:
             return state.ca_epoch > epoch
 
         while not renewed(leader.log.state, leader.log.leadership):
-            await asyncio.wait_for(leader.log.changed(renewed, False), WITHIN)
+            await asyncio.wait_for(leader.log.changed(renewed, False), HANG_LIMIT)
         assert leader.active.signing_key_id != signer
         assert (await leader.sign()).epoch == leader.log.state.ca_epoch

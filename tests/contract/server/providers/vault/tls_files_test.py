@@ -28,6 +28,7 @@ from caserver.server.providers.vault.tls_files import read_certificates
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
 from tests.testkit.programs.vault import now, own_root
+from tests.testkit.waiting import HANG_LIMIT
 
 
 @dataclass
@@ -95,7 +96,7 @@ async def session(endpoint: VaultServer) -> AsyncIterator[VaultSession]:
 
 
 async def ask(opened: VaultSession) -> None:
-    assert (await opened.call("get", "x", deadline=60.0)).ok
+    assert (await opened.call("get", "x", deadline=HANG_LIMIT)).ok
 
 
 async def test_a_new_client_certificate_is_used_after_a_reload(verifying: VerifyingServer) -> None:
