@@ -6,11 +6,13 @@ import subprocess
 import sys
 from datetime import timedelta
 
+import pytest
+
 from caserver.pki.certificates import load_certificate
 from tests.testkit.manual import all_compared, compare, steps
 from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, wait_for
 from tests.testkit.processes.mixed_cluster import CURRENT, ROOTS, cli, lead, read, start, write
-from tests.testkit.processes.other_releases import FORMER, installed, prefix
+from tests.testkit.processes.other_releases import FORMER, V0_4, installed, prefix
 from tests.testkit.processes.region import Region
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.new_openssl import CASERVER, needs_new_openssl
@@ -75,8 +77,9 @@ def test_a_run_that_loses_its_leader_and_its_terminal_is_completed_by_the_next(t
         assert json.loads(cli(asked, "export -format=json"))["service"] == wanted
 
 
-def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_release(tmp_path, tmp_path_factory):
-    former = installed(FORMER, tmp_path_factory.mktemp("former"))
+@pytest.mark.parametrize("older", [V0_4, FORMER], ids=lambda older: older.version)
+def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_release(tmp_path, tmp_path_factory, older):
+    former = installed(older.commit, tmp_path_factory.mktemp("former"))
     file = tmp_path / "mesh.json"
 
     def apply(asked, number):

@@ -16,7 +16,7 @@ from tests.testkit.processes.cluster import (
     wait_for,
 )
 from tests.testkit.processes.mixed_cluster import ROOTS, joined_agent, read, write
-from tests.testkit.processes.other_releases import SECOND, THIRD, installed
+from tests.testkit.processes.other_releases import V0_2, V0_3, installed
 from tests.testkit.programs.new_openssl import CASERVER, PYTHON, needs_new_openssl
 
 # For each line of its input, it shakes hands with itself, and prints the certificate.
@@ -56,7 +56,7 @@ def test_they_are_listed_as_unchecked_and_keep_getting_classical_leaves(tmp_path
         node.program, leaves, agents = CASERVER, {}, []
         cluster.start_ready()
         wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
-        for name, commit in (("two", SECOND), ("three", THIRD)):
+        for name, commit in (("two", V0_2.commit), ("three", V0_3.commit)):
             (tmp_path / name).mkdir()
             program = installed(commit, tmp_path / name)
             agents.append(stack.enter_context(joined_agent(cluster, tmp_path / f"agent-{name}", program)))

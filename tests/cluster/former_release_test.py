@@ -1,4 +1,7 @@
-"""Real servers and agents of releases 0.3.0 and 0.4.0 beside those of this one. ``upgrade_test`` has the earlier releases."""
+"""Real servers and agents of releases 0.3.0 and 0.4.0 beside those of this one.
+
+``upgrade_test`` has the earlier releases, and ``rollback_test`` the latest one.
+"""
 
 import json
 from contextlib import ExitStack
@@ -37,27 +40,18 @@ from tests.testkit.processes.mixed_cluster import (
     start,
     write,
 )
-from tests.testkit.processes.other_releases import (
-    FORMER,
-    FORMER_LEVEL,
-    FORMER_VERSION,
-    THIRD,
-    THIRD_LEVEL,
-    THIRD_VERSION,
-    installed,
-    prefix,
-)
+from tests.testkit.processes.other_releases import V0_3, V0_4, installed, prefix
 from tests.testkit.rigs.nodes import operator_root
 
 
 @pytest.fixture(scope="module")
 def third(tmp_path_factory):
-    return installed(THIRD, tmp_path_factory.mktemp("third"))
+    return installed(V0_3.commit, tmp_path_factory.mktemp("third"))
 
 
 @pytest.fixture(scope="module")
-def former(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    return installed(FORMER, tmp_path_factory.mktemp("former"))
+def fourth(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
+    return installed(V0_4.commit, tmp_path_factory.mktemp("fourth"))
 
 
 def steal_leaf(cluster: Cluster, name: str, program: dict[str, str]) -> str:
@@ -78,26 +72,26 @@ def check_revocation(asked: Node, name: str, stolen: str, program: dict[str, str
         assert verifies((files / "cert.pem").read_text(), {root})
 
 
-def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_former_release(
-    tmp_path: Path, former: dict[str, str]
+def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_fourth_release(
+    tmp_path: Path, fourth: dict[str, str]
 ) -> None:
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.prefix = prefix(fourth)
         cluster.start_ready()
         agents = [
             stack.enter_context(joined_agent(cluster, tmp_path / name, program, HostName=name))
-            for name, program in (("old", former), ("new", CURRENT))
+            for name, program in (("old", fourth), ("new", CURRENT))
         ]
 
         assert cluster.stop(n1) == 0
         start(cluster, n1, CURRENT)
         # The release changes from the command to the server that it asks, and again from there to the leader.
-        for name, program, asked, leader in (("first", former, n1, n2), ("second", CURRENT, n2, n1)):
+        for name, program, asked, leader in (("first", fourth, n1, n2), ("second", CURRENT, n2, n1)):
             lead(cluster, leader)
             refusal = cli(asked, "operator upgrade finish", code=1, program=program)
-            assert f"upgrade n2 ({FORMER_VERSION}), n3 ({FORMER_VERSION}); then {FINISH}" in refusal
+            assert f"upgrade n2 ({V0_4.version}), n3 ({V0_4.version}); then {FINISH}" in refusal
             check_revocation(asked, name, steal_leaf(cluster, name, program), program)
             for command in ("status", "doctor", "hosts"):
                 cli(asked, command, program=program)
@@ -107,22 +101,22 @@ def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_former_release(
         for node in (n2, n3):
             assert cluster.stop(node) == 0
             start(cluster, node, CURRENT)
-        assert level(n3) == FORMER_LEVEL
-        assert f"Cluster level {HIGHEST_LEVEL};" in cli(n3, "upgrade finish", program=former)
-        check_revocation(n3, "third", steal_leaf(cluster, "third", former), former)
+        assert level(n3) == V0_4.level
+        assert f"Cluster level {HIGHEST_LEVEL};" in cli(n3, "upgrade finish", program=fourth)
+        check_revocation(n3, "third", steal_leaf(cluster, "third", fourth), fourth)
         for command in ("status", "doctor", "hosts"):
-            cli(n3, command, program=former)
+            cli(n3, command, program=fourth)
 
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         assert not [agent.log for agent in agents if "Traceback" in agent.log]
         cluster.stop(n3)
-        n3.prefix = prefix(former)
+        n3.prefix = prefix(fourth)
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
 
 
-@pytest.mark.parametrize("release", ["third", "former"])
+@pytest.mark.parametrize("release", ["third", "fourth"])
 def test_an_older_release_serves_a_grant_with_more_names_than_it_accepts(
     tmp_path: Path, request: pytest.FixtureRequest, release: str
 ) -> None:
@@ -177,14 +171,14 @@ def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocatio
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({THIRD_VERSION}), n3 ({THIRD_VERSION}); then {FINISH}" in refused.text
+                assert f"upgrade n2 ({V0_3.version}), n3 ({V0_3.version}); then {FINISH}" in refused.text
                 assert len(write(asked, "/v1/connect/ca/revoke").json()["RootIDs"]) == 1
                 assert write(asked, "/v1/connect/ca/jwt", {"Service": "new", "Audiences": ["old"]}).json()["Token"]
                 traffic.flows()
             send_snapshot(traffic, n2, third)  # n3 stops here if its state has other bytes than the leader's
             traffic.replace(n2, CURRENT)
             traffic.replace(n3, CURRENT)
-            assert level(n3) == THIRD_LEVEL
+            assert level(n3) == V0_3.level
             assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
             traffic.flows()
 
@@ -243,7 +237,7 @@ def test_one_server_seals_its_secret_beside_the_third_release_which_never_takes_
         cli(n1, f"secret seal -no-reload -config-file={n1.config_file}")
         service.before("open", DOWN)
         assert "Not in force: cluster_secret" in cli(n1, "reload", code=1)
-        assert level(n2) == THIRD_LEVEL
+        assert level(n2) == V0_3.level
         for asked, program in ((n2, CURRENT), (n3, third)):
             assert "SecretNotOpened: n1 could not open" in cli(asked, "connect ca doctor", code=1, program=program)
         service.before("open", "")

@@ -39,15 +39,7 @@ from tests.testkit.processes.mixed_cluster import (
     start,
     write,
 )
-from tests.testkit.processes.other_releases import (
-    OLDEST,
-    OLDEST_VERSION,
-    SECOND_LEVEL,
-    SECOND_VERSION,
-    altered,
-    installed,
-    prefix,
-)
+from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installed, prefix
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
 from tests.testkit.trials.torture_load import CONNECT
@@ -57,21 +49,21 @@ second = mixed_cluster.second
 
 @pytest.fixture(scope="module")
 def oldest(tmp_path_factory):
-    return installed(OLDEST, tmp_path_factory.mktemp("oldest"))
+    return installed(V0_1.commit, tmp_path_factory.mktemp("oldest"))
 
 
 def check_unfinished(new, old, oldest):
     """Only n1 runs this release: that is a hint everywhere, and no fault."""
-    steps = f"upgrade n2 ({OLDEST_VERSION}), n3 ({OLDEST_VERSION}); then {FINISH}"
+    steps = f"upgrade n2 ({V0_1.version}), n3 ({V0_1.version}); then {FINISH}"
     assert steps in cli(new, "operator upgrade finish", code=1)
     assert steps in cli(new, "operator upgrade status")
     assert steps in cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
     assert FINISH in cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1)
     assert FINISH in cli(old, "operator raft remove-peer -id=n3", code=1)
-    assert f"{release()} on n1; {OLDEST_VERSION} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
+    assert f"{release()} on n1; {V0_1.version} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
     assert [line.split()[-3:] for line in cli(new, "members").splitlines()[1:3]] == [
         [release(), "1", str(HIGHEST_LEVEL)],
-        [OLDEST_VERSION, "1", "1"],
+        [V0_1.version, "1", "1"],
     ]
     assert read(new, "/v1/status/ready")["Degraded"] == []
     assert "ask an upgraded server" in cli(old, "operator upgrade status", code=1)
@@ -102,7 +94,7 @@ def test_a_cluster_of_the_oldest_release_is_upgraded_under_traffic(tmp_path, old
         traffic.replace(n3, CURRENT)
         assert level(n3) == 1
         traffic.replace(n1, oldest)
-        assert f"upgrade n1 ({OLDEST_VERSION})" in cli(n2, "operator upgrade finish", code=1)
+        assert f"upgrade n1 ({V0_1.version})" in cli(n2, "operator upgrade finish", code=1)
         with traffic.replacing(n1, CURRENT):
             assert "start n1 (not connected" in cli(n2, "operator upgrade finish", code=1)
         assert f"Cluster level {HIGHEST_LEVEL};" in cli(cluster.followers()[0], "operator upgrade finish")
@@ -137,7 +129,7 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({SECOND_VERSION}), n3 ({SECOND_VERSION}); then {FINISH}" in refused.text
+                assert f"upgrade n2 ({V0_2.version}), n3 ({V0_2.version}); then {FINISH}" in refused.text
                 traffic.flows()
         replace_root(n2, services)  # without traffic: a withdrawal may fail a handshake
         csr = write(n1, "/v1/connect/ca/csr").json()["CSR"]
@@ -148,7 +140,7 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
             send_snapshot(traffic, n2, second)  # n3 stops here if its state has other bytes than the leader's
             traffic.replace(n2, CURRENT)
             traffic.replace(n3, CURRENT)
-            assert level(n3) == SECOND_LEVEL
+            assert level(n3) == V0_2.level
             (tmp_path / "before-finish.snap").write_bytes(n3.get("/v1/snapshot", token=MANAGEMENT).body)
             assert write(n3, "/v1/operator/upgrade/finish").json()["Level"] == HIGHEST_LEVEL
             traffic.flows()
@@ -262,7 +254,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         n3.prefix, n3.extra = prefix(oldest), ["-rejoin"]
         cluster.start(n3)
         cluster.wait_for_log("run the same release of caserver on both", n3)
-        both = f"{n3.name} runs caserver {OLDEST_VERSION}, this server runs {release()}"
+        both = f"{n3.name} runs caserver {V0_1.version}, this server runs {release()}"
         wait_for("the conflict", lambda: both in str(read(n2, "/v1/status/ready")) or None)
         assert wait_for("an answer", lambda: n3.try_get("/v1/status/ready")).status == 503
         assert n2.get(f"{LEAF}web").status == 200

@@ -4,4 +4,4 @@ kind: Component
 images:
   - name: caserver
     newName: caserver
-    newTag: 0.5.0
+    newTag: 0.6.0

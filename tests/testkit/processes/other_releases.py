@@ -6,19 +6,27 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
 from tests.testkit.processes.cluster import ROOT
 
-OLDEST, OLDEST_VERSION = "41916ca", "0.1.0"  # the first release that can run beside this one
-SECOND, SECOND_VERSION, SECOND_LEVEL = "466be13d", "0.2.0", 2
-THIRD = "f4e6f40e"
-THIRD_VERSION = "0.3.0"
-THIRD_LEVEL = 3
-FORMER = "5eabc7d1"
-FORMER_VERSION = "0.4.0"
-FORMER_LEVEL = 4
+
+class PastRelease(NamedTuple):
+    """A published release. ``level`` is its highest cluster level."""
+
+    version: str
+    commit: str
+    level: int
+
+
+V0_1 = PastRelease("0.1.0", "41916ca", 1)  # the first release that can run beside this one
+V0_2 = PastRelease("0.2.0", "466be13d", 2)
+V0_3 = PastRelease("0.3.0", "f4e6f40e", 3)
+V0_4 = PastRelease("0.4.0", "5eabc7d1", 4)
+V0_5 = PastRelease("0.5.0", "badd11bf", 5)
+FORMER = V0_5  # the latest one; a test that needs a trait of one release names its version
 
 
 def installed(commit: str, directory: Path) -> dict[str, str]:
