@@ -376,7 +376,8 @@ CODES = READY_CODES | {
     "ExpiresNow": Code("A person must replace a certificate or token within a day.", _RUN_COMMAND, alert="ReplaceNow"),
     "RenewalFails": Code("caserver has failed to renew a certificate or token.", READ_MANUAL),
     "HolderFails": Code(
-        "A workload agent reports a failure, such as a reload command that fails.",
+        "A workload agent reports a failure, such as a reload command that fails. While its leaf is valid, a failed order "
+        f"of a new leaf is only pending for {GRACE:g} s.",
         "see: caserver acl host list, or caserver connect ca leaves -search=SERVICE",
         alert="HolderFails",
     ),

@@ -69,7 +69,7 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
     others = [each for each in found["Holders"] if _may_break(each) and each not in reported]
     checks = [_check_holder(each, now) for each in (*reported, *others[:_UNREPORTED_NAMED])]
     if more := found["Failing"] - sum(each["IsFailing"] for each in reported):
-        checks.append(finding("HolderFails", "holders", f"{more} more report a failure"))
+        checks.append(_with_grace(finding("HolderFails", "holders", f"{more} more report a failure"), found, now))
     if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
         is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
         checks += [finding("HolderBehind", "holders", f"{more} more are behind")] if is_stuck else []
@@ -187,7 +187,14 @@ def _check_holder(holder: Straggler, now: datetime) -> Check:
         code = "HolderFails"
     elif holder["IsAtRisk"]:
         code = "HolderBreaks" if breaks_at is not None and breaks_at - now < URGENT else "HolderAtRisk"
-    return finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at, subject=subject)
+    check = finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at, subject=subject)
+    return _with_grace(check, holder, now)
+
+
+def _with_grace(check: Check, source: Holders | Straggler, now: datetime) -> Check:
+    """Make a failure pending until the end of its grace. Release 0.5.0 gives none."""
+    until = source.get("PendingUntil")
+    return check._replace(is_pending=until is not None and now < datetime.fromisoformat(until))
 
 
 def revocation_seconds(found: Holders, *, settle: float, pause: float) -> int:

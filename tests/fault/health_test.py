@@ -134,8 +134,6 @@ def test_a_rotation_within_vault_shows_only_a_warning(site):
 
 
 def test_routine_work_shows_no_failure(site):
-    # After an earlier rotation, the agent may order its leaf just while Vault is down. It reports that as a failure at once.
-    wait_for("the agent to have its new leaf", lambda: site.has_agent_followed() or None, within=120, poll=1.0)
     with site.watched() as seen:
         site.restart_servers()
         active = site.vault.active()
@@ -145,7 +143,10 @@ def test_routine_work_shows_no_failure(site):
         try:
             active.stop()
             assert not site.signs()
+            site.type("caserver services renew web")
+            site.agent.reload()  # so that its order meets the outage
             wait_for("a failed trial", lambda: ("SigningFails", "pending") in seen or None)
+            wait_for("a failed order", lambda: "HolderFails" in dict(seen.copy()) or None)
         finally:
             for standby in standbys:
                 standby.resume()
@@ -156,4 +157,4 @@ def test_routine_work_shows_no_failure(site):
         site.doctor()
 
     assert {code for code, severity in seen if severity == "failure"} == set()
-    assert {("ServerUnreachable", "pending"), ("SigningFails", "pending")} <= seen
+    assert {("ServerUnreachable", "pending"), ("SigningFails", "pending"), ("HolderFails", "pending")} <= seen

@@ -49,6 +49,7 @@ class Holders(TypedDict):
     Gone: int
     Awaited: int
     AwaitedAway: int
+    PendingUntil: str | None
 
 
 class RevocationWaits(TypedDict):
@@ -89,3 +90,4 @@ class Straggler(TypedDict):
     IsVanished: bool
     Partner: str
     Pod: str
+    PendingUntil: str | None

@@ -97,7 +97,7 @@ class Evidence(Struct):
 
     def due_seconds(self, now: int) -> int:
         """Return the seconds until the last planned move."""
-        return max([0, *(each.due_at - now for each in self.behind)])
+        return max([0, *(each.planned_at - now for each in self.behind)])
 
     def revised(self, ended: Collection[FullFinding], anew: Evidence) -> Evidence:
         """Return the evidence after some followers have moved or failed. ``anew`` is the new evidence about only them."""
@@ -139,7 +139,9 @@ def weighing(
     return scale.result()
 
 
-def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bool = False) -> FullFinding:
+def finding_of(
+    holding: Holding, process: Process, reason: str, *, is_behind: bool = False, due_at: int = 0
+) -> FullFinding:
     """Return a finding about one process of a holder."""
     has_presence = not (isinstance(holding.leaf, PodReceipt) or holding.holder == UNKNOWN)
     is_skippable = holding.may_be_skipped and process.is_away and not process.last_failure
@@ -150,6 +152,7 @@ def finding_of(holding: Holding, process: Process, reason: str, *, is_behind: bo
         reason=reason,
         is_behind=is_behind,
         last_contact=_last_contact(holding, process),
+        due_at=holding.pending_until if reason == Obstacle.NO_LEAF else due_at,
         host_id=holding.host_id,
         presence=process.sighting.presence if has_presence else "",
         last_failure=process.last_failure,
@@ -415,8 +418,7 @@ class _Scale:
 
     def _behind(self, holding: Holding, process: Process, reason: str, *, due_at: int = 0) -> FullFinding:
         return replace(
-            finding_of(holding, process, reason, is_behind=True),
-            due_at=due_at,
+            finding_of(holding, process, reason, is_behind=True, due_at=due_at),
             is_skipped=self._is_skipped(process),
             is_cut_off=self._has_only_past_roots(holding, process),
         )

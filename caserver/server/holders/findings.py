@@ -22,8 +22,18 @@ class Finding(Value, frozen=True, array_like=True):
     reason: str  # a key of ``reasons.WORDS``
     is_behind: bool = True
     last_contact: int = 0  # epoch seconds; 0: unknown
-    due_at: int = 0  # when it will move by itself, if that is planned
+    due_at: int = 0  # ``planned_at`` or ``pending_until``, by its reason
     host_id: str = ""
+
+    @property
+    def planned_at(self) -> int:
+        """When it will move by itself; 0 unless that is planned."""
+        return 0 if self.reason in FAILURES else self.due_at
+
+    @property
+    def pending_until(self) -> int:
+        """When the grace of its failure ends; 0 without one."""
+        return self.due_at if self.reason in FAILURES else 0
 
 
 class FullFinding(Finding, frozen=True, array_like=True):

@@ -31,7 +31,7 @@ from caserver.server.holders.receipt import RELEASED, Receipt
 from caserver.server.holders.receipt_eviction import evicted
 from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
 from caserver.server.holders.report_table import ReportTable
-from caserver.server.holders.reported import Reported, end_of, takes_reports
+from caserver.server.holders.reported import Reported, due_of, end_of, takes_reports
 from caserver.server.holders.tallies import Tallies, Tally
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
@@ -171,7 +171,8 @@ class Records(ABC):
             moved_at = 0 if known is None else known.moved_at if known.issuer == each.issuer else each.seen_at
             at = self._next_time()
             since = at if known is None or known.is_void else min(at, known.since)
-            self._add_report(replace(each, at=at, moved_at=moved_at, since=since, not_after=end_of(each, known)))
+            not_after, due_at = end_of(each, known), due_of(each, known)
+            self._add_report(replace(each, at=at, moved_at=moved_at, since=since, not_after=not_after, due_at=due_at))
             for former in self._reports.under_other_names(each):  # they would look like stopped agents
                 # Its time hardly moves, so the report of a process that has taken the name since wins on every server.
                 self._add_report(replace(former, is_void=True, at=nextafter(former.at, inf)))

@@ -55,7 +55,7 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     path: tuple[str, ...]
     confirmed: bool
     obstacle: str
-    due_at: int
+    due_at: int  # epoch seconds; with NO_LEAF, the end of its grace, which release 0.5.0 sets to ``seen_at``
     serves_bundle: bool
     is_last: bool
     seen_at: int  # epoch seconds
@@ -133,6 +133,13 @@ def end_of(report: Reported, former: Reported | None) -> int:
         if may_be_refusal and former and not former.is_void
         else report.not_after
     )
+
+
+def due_of(report: Reported, former: Reported | None) -> int:
+    """Return the ``due_at`` to keep. An order that still fails gets no new grace."""
+    if former and not former.is_void and former.obstacle == report.obstacle == Obstacle.NO_LEAF:
+        return min(report.due_at, former.due_at)
+    return report.due_at
 
 
 class LostReport(Reported, frozen=True, array_like=True, gc=False):

@@ -55,7 +55,7 @@ def risks(
         is_by_receipt = each.reason == Reason.NO_NEW_LEAF
         own = (one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports))
         risk = min((risk for one in own for risk in outlook.of(one)), default=None)
-        if risk is not None and not timing.now < each.due_at <= risk.at:
+        if risk is not None and not timing.now < each.planned_at <= risk.at:
             found[each] = replace(risk, is_reported=False) if each.is_vanished else risk
         if done % AT_ONCE == 0:
             yield

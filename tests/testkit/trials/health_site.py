@@ -11,7 +11,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
 
@@ -39,6 +39,7 @@ class HealthSite:
     vault: VaultCluster
     page: Page
     reload_fails: Path  # while this file exists
+    agent: WorkloadAgent = field(init=False)
 
     @property
     def servers(self):
@@ -66,9 +67,6 @@ class HealthSite:
     def signs(self) -> bool:
         reply = self.servers.leader().get(f"/v1/agent/connect/ca/leaf/{unique('probe')}", token=self.sealed.token)
         return reply.status == HTTPStatus.OK
-
-    def has_agent_followed(self) -> bool:
-        return self.servers.leader().get("/v1/connect/ca/holders", token=self.sealed.token).json()["Confirmed"] == 1
 
     def doctor(self, words: str = "doctor", *, fails: bool | None = False) -> list[dict]:
         printed = self.type(f"caserver {words} -format=json 2>/dev/null", fails=fails)
@@ -149,7 +147,7 @@ def health_site(directory: Path, key_service: Server) -> Iterator[HealthSite]:
         sealed = stack.enter_context(sealed_site(directory / "servers", key_service))
         site = HealthSite(sealed, vault, new_page(stack.enter_context(running_browser())), directory / "reload-fails")
         _move_to_vault(site, address)
-        stack.enter_context(_agent(site, directory))
+        site.agent = stack.enter_context(_agent(site, directory))
         site.page.goto(f"{site.servers.nodes[0].url}/ui/")
         site.page.get_by_role("button", name="Log in").click()
         site.page.get_by_label("ACL token").fill(sealed.token)

@@ -31,6 +31,12 @@ DueSeconds = Annotated[
 ]
 
 
+def end_of_grace(failing: Iterable[tuple[Finding, Risk | None]]) -> datetime | None:
+    """Return until when all these failures are only pending; None if one has no grace. A holder that breaks has no more."""
+    ends = (min(found.pending_until, risk.at) if risk else found.pending_until for found, risk in failing)
+    return instant(first) if (first := min(ends, default=0)) else None
+
+
 class Straggler(Document, frozen=True):
     """A holder that lacks the present roots or a leaf under them, or that reports a failure."""
 
@@ -55,6 +61,9 @@ class Straggler(Document, frozen=True):
     is_vanished: Annotated[bool, Meta(description="Whether it is an ephemeral machine that is away.")] = False
     partner: Annotated[str, Meta(description="The trust domain of a partner; it may be empty below level 5.")] = ""
     pod: Annotated[str, Meta(description="NAMESPACE/NAME of the slowest pod of a Secret.")] = ""
+    pending_until: Annotated[
+        datetime | None, Meta(description="When the grace of a failed order ends; null for other failures.")
+    ] = None
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
@@ -68,7 +77,7 @@ class Straggler(Document, frozen=True):
             is_failing=found.reason in FAILURES,
             is_behind=found.is_behind,
             last_contact=instant(found.last_contact) if found.last_contact else None,
-            due_at=instant(found.due_at) if found.due_at else None,
+            due_at=instant(found.planned_at) if found.planned_at else None,
             host_id=found.host_id,
             risk=risk.text if risk else "",
             breaks_at=instant(risk.at) if risk else None,
@@ -81,6 +90,7 @@ class Straggler(Document, frozen=True):
             is_vanished=found.is_vanished,
             partner=found.partner,
             pod=found.pod,
+            pending_until=end_of_grace([(found, risk)]),
         )
 
     @classmethod

@@ -5,6 +5,7 @@ Any server answers from its own state, and from the receipts and reports of all 
 
 from __future__ import annotations
 
+from datetime import datetime
 from math import ceil
 from typing import Annotated
 
@@ -30,6 +31,7 @@ from caserver.server.api.documents.holders import (
     Unverified,
     Verified,
     Written,
+    end_of_grace,
 )
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.ca_status import Doubt
@@ -103,6 +105,9 @@ class Holders(Document, frozen=True):
     gone: Gone
     awaited: Annotated[Count, Meta(description="Holders that are behind, without absent ones that are cut off.")]
     awaited_away: Annotated[Count, Meta(description="Those of them that skip-away gets past.")]
+    pending_until: Annotated[
+        datetime | None, Meta(description="The earliest PendingUntil of all that fail; null if one has none.")
+    ]
 
 
 async def get_holders(node: NodeView, call: Call) -> Reply:
@@ -155,6 +160,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         gone=len(found.census.gone),
         awaited=len(awaited),
         awaited_away=sum(finding.is_skippable for finding in awaited),
+        pending_until=end_of_grace((each, found.risks.get(each)) for each in found.failing),
     )
 
 

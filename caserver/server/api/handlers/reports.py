@@ -8,6 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from caserver.errors import Conflict, InvalidRequest
+from caserver.health.codes import GRACE
 from caserver.pki.effect_report import Obstacle, Report, ServiceReport, tag_of_id
 from caserver.pki.post_quantum.trial import Verdict
 from caserver.pki.spiffe import check_service_name
@@ -62,7 +63,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             path=_bounded(each.path, known),
             confirmed=each.confirmed,
             obstacle=_KNOWN.get(each.obstacle, Reason.OTHER.value),
-            due_at=now + each.due_in,
+            due_at=_due_at(each, now),
             serves_bundle=each.serves_bundle,
             is_last=report.is_last,
             seen_at=now,
@@ -87,6 +88,13 @@ async def put_report(node: NodeView, call: Call) -> Reply:
             node.receipts.note_reports(reports)
 
     return Reply(headers=header, on_end=note)
+
+
+def _due_at(entry: ServiceReport, now: int) -> int:
+    """A failover of the provider fails some orders. That harms no service whose leaf is still valid."""
+    if entry.obstacle == Obstacle.NO_LEAF:
+        return min(now + int(GRACE), entry.expires_at)
+    return now + entry.due_in
 
 
 def _is_refused(entry: ServiceReport) -> bool:
