@@ -18,10 +18,10 @@ def test_the_generated_types_are_current():
 
 
 def test_commands_decode_answers_only_through_their_routes():
-    """``Answer.json`` returns Any, on which mypy accepts every key. No command uses ``former_api``."""
+    """``Answer.json`` returns Any, on which mypy accepts every key."""
     files = (ROOT / "caserver" / "cli").rglob("*.py")
 
-    assert {path.name for path in files if ".json()" in path.read_text()} == {"endpoint.py", "former_api.py"}
+    assert {path.name for path in files if ".json()" in path.read_text()} == {"endpoint.py"}
 
 
 @pytest.mark.slow

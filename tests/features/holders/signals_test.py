@@ -11,9 +11,9 @@ from caserver.cli.ca.revoke import SETTLE
 from caserver.cli.ca.status import status_line
 from caserver.health.holders import check_holders, check_revocation, revocation_seconds
 from caserver.server.api.metrics import NAMED
+from caserver.server.holders import risks
 from caserver.server.holders.reasons import WORDS
 from caserver.server.internode.releases import Release
-from caserver.server.state.views import risks
 from tests.testkit.api.acl_world import MASTER, get, put
 from tests.testkit.api.fleet_changes import HEADERS, go_below_a_company, restore, save
 from tests.testkit.api.revoking import fleet_of, read
