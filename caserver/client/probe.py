@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import selectors
 import socket
 import ssl
 import struct
 from collections.abc import Callable
+from functools import partial
 
 from msgspec import Struct
 
@@ -67,12 +69,14 @@ class Probe:
         ValueError for an invalid host or name, and UnusableIdentity.
         """
         try:
-            context = probing_context(chain_pem, key, is_any_signature=key is not None and _has_mldsa(chain_pem))
+            has_mldsa = key is not None and _has_mldsa(chain_pem)
+            context = probing_context(chain_pem, key, is_any_signature=has_mldsa)
         except (OSError, ValueError) as exc:
             raise UnusableIdentity(str(exc)) from exc
+        attempt = partial(self._attempt, context, server_name, waits=waits, pauses=waits and has_mldsa)
         clock = SystemClock()
         began = clock.monotonic()
-        found = self._attempt(context, server_name, waits=waits, is_postgresql=self._is_postgresql)
+        found = attempt(is_postgresql=self._is_postgresql)
         if (
             not found.chain
             and getattr(found.error, "reason", "") in NOT_TLS
@@ -80,7 +84,7 @@ class Probe:
         ):
             return Handshake(error=GreetsFirst())
         if self._suggests_other_start(found):
-            other = self._attempt(context, server_name, waits=waits, is_postgresql=not self._is_postgresql)
+            other = attempt(is_postgresql=not self._is_postgresql)
             if other.chain:
                 self._is_postgresql = not self._is_postgresql
                 return other
@@ -113,9 +117,10 @@ class Probe:
         *,
         waits: bool,
         is_postgresql: bool,
+        pauses: bool = False,
         is_corked: bool = False,
     ) -> Handshake:
-        requests = certificate_requests(context)
+        requests = certificate_requests(context, _await_reaction if pauses else None)
         try:
             with socket.create_connection(self._address, _TIMEOUT) as plain:
                 if is_postgresql:
@@ -147,6 +152,17 @@ class Probe:
         # OpenSSL sends a long chain before it signs. If the server refuses it meanwhile, our next write fails, and OpenSSL
         # never reads the alert. So try again, and send chain and signature together.
         return self._attempt(context, server_name, waits=waits, is_postgresql=is_postgresql, is_corked=True)
+
+
+def _await_reaction(connection: ssl.SSLSocket) -> None:
+    """Give the server time to judge our ML-DSA chain, which OpenSSL sends at once because it is long.
+
+    With TLS 1.2, nginx hangs up at a signature that it cannot verify, but only if it must wait for our next message.
+    Without this pause, its answer would depend on which side is faster.
+    """
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection, selectors.EVENT_READ)
+        selector.select(_REFUSAL_WAIT)
 
 
 def _has_unread_bytes(connection: ssl.SSLSocket) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from caserver.commands import System
 from caserver.common.memory_file import file_in_memory
@@ -21,7 +21,8 @@ from caserver.common.text.fields import Secret
 TLS13 = ssl.TLSVersion.TLSv1_3
 TLS12 = ssl.TLSVersion.TLSv1_2
 _TLS12_CIPHERS = "ECDHE+AESGCM:ECDHE+CHACHA20"  # forward secrecy and authenticated encryption only
-_SERVER_HELLO, _CERTIFICATE_REQUEST = (22, 2), (22, 13)  # content type and handshake type
+_SERVER_HELLO, _CERTIFICATE, _CERTIFICATE_REQUEST = (22, 2), (22, 11), (22, 13)  # content type and handshake type
+AfterChain = Callable[[ssl.SSLSocket], None]
 
 
 def server_context(
@@ -246,9 +247,12 @@ def presented_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
     return "".join(each.public_bytes() for each in found or ())
 
 
-def certificate_requests(context: ssl.SSLContext) -> list[bytes]:
-    """Return a list that receives the message CertificateRequest of each later handshake of a client."""
-    return _messages(context, _CERTIFICATE_REQUEST)
+def certificate_requests(context: ssl.SSLContext, after_chain: AfterChain | None = None) -> list[bytes]:
+    """Return a list that receives the message CertificateRequest of each later handshake of a client.
+
+    In TLS 1.2, ``after_chain`` runs between the client's chain and its signature.
+    """
+    return _messages(context, _CERTIFICATE_REQUEST, after_chain)
 
 
 def server_hellos(context: ssl.SSLContext) -> list[bytes]:
@@ -266,12 +270,14 @@ def extensions_of(message: bytes, at: int) -> dict[int, bytes]:
     return found
 
 
-def _messages(context: ssl.SSLContext, wanted: tuple[int, int]) -> list[bytes]:
+def _messages(context: ssl.SSLContext, wanted: tuple[int, int], after_chain: AfterChain | None = None) -> list[bytes]:
     found: list[bytes] = []
 
-    def note(_connection: object, _direction: str, _version: int, content: int, kind: int, data: bytes) -> None:
+    def note(connection: ssl.SSLSocket, direction: str, version: int, content: int, kind: int, data: bytes) -> None:
         if (content, kind) == wanted:
             found.append(data)
+        elif after_chain and (direction, version, (content, kind)) == ("write", ssl.TLSVersion.TLSv1_2, _CERTIFICATE):
+            after_chain(connection)
 
     context._msg_callback = note  # type: ignore[attr-defined]  # noqa: SLF001 - Python has no public way
     return found

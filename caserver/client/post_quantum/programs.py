@@ -59,8 +59,11 @@ def _verdict(shake: Shake, root: str, leaf: TrialLeaf, control: Handshake) -> Ve
     forged = TrialLeaf(leaf.key_type, "".join(map(to_pem, (with_wrong_signature(first), *rest))), leaf.key)
     if (objection := _answer(_shaken(shake, forged))) == answer:
         return Verdict.NOT_OFFERED
-    is_missing = answer and objection in {"", _HUNG_UP}  # the same refusal may have come late, or been lost
-    return Verdict.NO_HANDSHAKE if is_missing else Verdict.ACCEPTS
+    if answer:
+        is_missing = objection in {"", _HUNG_UP}  # the same refusal may have come late, or been lost
+        return Verdict.NO_HANDSHAKE if is_missing else Verdict.ACCEPTS
+    # A program that has stalled is silent, too. So its silence counts only if it repeats.
+    return Verdict.REFUSES if _answer(_shaken(shake, leaf)) else Verdict.ACCEPTS
 
 
 def _shaken(shake: Shake, leaf: TrialLeaf) -> Handshake:

@@ -2,11 +2,13 @@
 
 import json
 import os
+import select
 import shutil
 import socket
 import sys
 from contextlib import ExitStack, suppress
 from functools import partial
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -14,6 +16,7 @@ from caserver.common.environment import SystemEntropy
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import pkcs8_pem
 from caserver.pki.post_quantum.trial import DOUBTS, PATH
+from tests.testkit.doubles.scripted_tcp import serving
 from tests.testkit.processes.cluster import CONFIGURATION, LOOPBACK, Cluster, free_ports, give_back, wait_for
 from tests.testkit.programs import new_openssl
 from tests.testkit.programs.examples import (
@@ -63,7 +66,9 @@ KNOWN = {
     "Envoy with a matcher and mldsa65": (True, True),
     "Envoy with TLS 1.2": (True, False),
 }
-PROGRAMS = [*KNOWN, "nginx", "nginx with TLS 1.3", "HAProxy", "Go", "Java", "Python"]
+BUSY = {"busy nginx": "nginx", "busy new nginx with TLS 1.2": "new nginx with TLS 1.2"}
+LATE = 0.1  # seconds after which a busy program reads; a client has signed by then
+PROGRAMS = [*KNOWN, *BUSY, "nginx", "nginx with TLS 1.3", "HAProxy", "Go", "Java", "Python"]
 
 
 def signed(server, service, key_type="ec", bits=256):
@@ -144,6 +149,20 @@ def run_programs(new_host, ports, backend):
     ports |= {"HAProxy": machine.port(8444), "Go": machine.port(8445)}
 
 
+def read_late(port, client, stopping):
+    """Relay a connection, so that the program gets several messages of the client at once."""
+    with socket.create_connection((LOOPBACK, port)) as program:
+        while True:
+            if program in select.select([client, program], [], [])[0]:
+                source, target = program, client
+            else:
+                source, target = client, program
+                stopping.wait(LATE)
+            if not (data := source.recv(1 << 16)):
+                return
+            target.sendall(data)
+
+
 def listens(port):
     with suppress(ConnectionRefusedError), socket.create_connection((LOOPBACK, port)):
         return True
@@ -162,6 +181,8 @@ def answers(tmp_path_factory):
         ports = dict(zip(PROGRAMS, free_ports(len(PROGRAMS)), strict=True))
         stack.callback(give_back, [*ports.values()])
         run_programs(partial(host, stack, backend, signed(server, "web"), root["RootCert"]), ports, backend)
+        for name, program in BUSY.items():
+            ports[name] = urlsplit(stack.enter_context(serving(partial(read_late, ports[program])))).port
         queries = {"root": "root=mldsa-65", "leaf": "root=mldsa-65&leaf=mldsa-65"}
         trials = {name: server.put(f"{PATH}?{query}").json()["Trial"] for name, query in queries.items()}
         chains = {"before": signed(server, "shop")}

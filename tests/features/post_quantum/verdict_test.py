@@ -72,6 +72,18 @@ def test_only_another_refusal_shows_that_a_program_has_noticed_a_wrong_signature
     assert verdict_of_program(program(trial, usual, forged), trial) is verdict
 
 
+def test_a_program_that_has_missed_the_chain_once_does_not_accept_it(trials):
+    """An old nginx with TLS 1.2 hangs up at ML-DSA, unless it stalls until our whole handshake has arrived."""
+    trial = trials["root"]
+    silent, hanging_up = program(trial, SILENCE), program(trial, HANG_UP, HANG_UP)
+    first = iter([silent, silent])  # the control, and the ML-DSA chain
+
+    def shake(chain, key):
+        return next(first, hanging_up)(chain, key)
+
+    assert verdict_of_program(shake, trial) is Verdict.REFUSES
+
+
 def test_another_program_at_the_address_does_not_answer_for_the_service(trials):
     trial = trials["root"]
     shake, (shown,) = program(trial, schemes=MLDSA_65), uri_sans(read_first(trial.control.chain))
