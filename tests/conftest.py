@@ -114,7 +114,7 @@ def small_heap() -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def preloaded_servers() -> Iterator[None]:
-    """Let clusters fork their servers from templates."""
+    """Fork servers, agents and commands from templates."""
     from tests.testkit.processes.cluster import Cluster
     from tests.testkit.processes.preloaded import Templates
 

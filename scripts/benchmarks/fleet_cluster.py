@@ -73,7 +73,7 @@ def releases(*, with_former: bool, changed: Mapping[str, int]) -> Iterator[list[
         settings |= changed
         found = [Release("this release", {}, settings)]
         if with_former:
-            variables = other_releases.installed(other_releases.V0_4.commit, Path(directory))
+            variables = other_releases.installed(other_releases.V0_4.commit)
             found.append(Release(FORMER_NAME, variables, settings))
         yield found
 

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
 import traceback
 from contextlib import ExitStack
 from functools import partial
-from pathlib import Path
 
 from tests.testkit.processes.other_releases import installed
 from tests.testkit.trials.fortnight.site import Site, missing
@@ -26,8 +24,8 @@ def main() -> int:
         parser.error(f"this needs {', '.join(lacking)}")
     form = SHORT if options.short else LONG
     try:
-        with tempfile.TemporaryDirectory(prefix="caserver-release-") as directory, ExitStack() as stack:
-            release = installed(options.release, Path(directory)) if options.release else {}
+        with ExitStack() as stack:
+            release = installed(options.release) if options.release else {}
             site = Site(stack, members=form.members, release=release, exec_roots=not options.without_exec_roots)
             Trial(site, form, tell=partial(print, flush=True)).run()
     except AssertionError as exc:

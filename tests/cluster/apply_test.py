@@ -12,7 +12,7 @@ from caserver.pki.certificates import load_certificate
 from tests.testkit.manual import all_compared, compare, steps
 from tests.testkit.processes.cluster import ACL_SETTINGS, CONFIGURATION, MANAGEMENT, Cluster, wait_for
 from tests.testkit.processes.mixed_cluster import CURRENT, ROOTS, cli, lead, read, start, write
-from tests.testkit.processes.other_releases import FORMER, V0_4, installed, prefix
+from tests.testkit.processes.other_releases import FORMER, V0_4, installed
 from tests.testkit.processes.region import Region
 from tests.testkit.programs import softhsm
 from tests.testkit.programs.new_openssl import CASERVER, needs_new_openssl
@@ -78,8 +78,8 @@ def test_a_run_that_loses_its_leader_and_its_terminal_is_completed_by_the_next(t
 
 
 @pytest.mark.parametrize("older", [V0_4, FORMER], ids=lambda older: older.version)
-def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_release(tmp_path, tmp_path_factory, older):
-    former = installed(older.commit, tmp_path_factory.mktemp("former"))
+def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_release(tmp_path, older):
+    former = installed(older.commit)
     file = tmp_path / "mesh.json"
 
     def apply(asked, number):
@@ -102,7 +102,7 @@ def test_a_file_is_applied_before_during_and_after_the_upgrade_of_the_former_rel
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.release = former
         cluster.start_ready()
         apply(n1, 1)
 

@@ -58,7 +58,7 @@ def test_they_are_listed_as_unchecked_and_keep_getting_classical_leaves(tmp_path
         wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
         for name, commit in (("two", V0_2.commit), ("three", V0_3.commit)):
             (tmp_path / name).mkdir()
-            program = installed(commit, tmp_path / name)
+            program = installed(commit)
             agents.append(stack.enter_context(joined_agent(cluster, tmp_path / f"agent-{name}", program)))
             leaves[f"agent-{name}"] = (tmp_path / f"agent-{name}/files/cert.pem").read_text
             leaves[f"identity-{name}"] = stack.enter_context(identity(f"identity-{name}", node, program))

@@ -40,18 +40,18 @@ from tests.testkit.processes.mixed_cluster import (
     start,
     write,
 )
-from tests.testkit.processes.other_releases import V0_3, V0_4, installed, prefix
+from tests.testkit.processes.other_releases import V0_3, V0_4, installed
 from tests.testkit.rigs.nodes import operator_root
 
 
 @pytest.fixture(scope="module")
-def third(tmp_path_factory):
-    return installed(V0_3.commit, tmp_path_factory.mktemp("third"))
+def third():
+    return installed(V0_3.commit)
 
 
 @pytest.fixture(scope="module")
-def fourth(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    return installed(V0_4.commit, tmp_path_factory.mktemp("fourth"))
+def fourth() -> dict[str, str]:
+    return installed(V0_4.commit)
 
 
 def steal_leaf(cluster: Cluster, name: str, program: dict[str, str]) -> str:
@@ -78,7 +78,7 @@ def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_fourth_release(
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(fourth)
+            node.release = fourth
         cluster.start_ready()
         agents = [
             stack.enter_context(joined_agent(cluster, tmp_path / name, program, HostName=name))
@@ -110,7 +110,7 @@ def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_fourth_release(
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         assert not [agent.log for agent in agents if "Traceback" in agent.log]
         cluster.stop(n3)
-        n3.prefix = prefix(fourth)
+        n3.release = fourth
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
@@ -126,7 +126,7 @@ def test_an_older_release_serves_a_grant_with_more_names_than_it_accepts(
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(older)
+            node.release = older
         cluster.start_ready()
         assert cluster.stop(n1) == 0
         start(cluster, n1, CURRENT)
@@ -157,7 +157,7 @@ def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocatio
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as agents:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(third)
+            node.release = third
         cluster.start_ready()
         write(n1, "/v1/connect/ca/jwt-issuer", {})
         for name, program in (("old", third), ("new", CURRENT), ("stolen", third)):
@@ -194,7 +194,7 @@ def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocatio
         assert not verifies(stolen, {root})
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         cluster.stop(n3)
-        n3.prefix = prefix(third)
+        n3.release = third
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
@@ -205,7 +205,7 @@ def test_the_commands_after_a_theft_work_with_servers_of_the_third_release(tmp_p
     (tmp_path / "token").write_text(MANAGEMENT)
     with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
         (node,) = cluster
-        node.prefix = prefix(third)
+        node.release = third
         cluster.start_ready()
         wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
         write(node, "/v1/connect/ca/partners", {"TrustDomain": "eu.example", "Profile": "file", "Bundle": partner})
@@ -229,7 +229,7 @@ def test_one_server_seals_its_secret_beside_the_third_release_which_never_takes_
         file.write_text(settings.pop("cluster_secret"))
         settings["cluster_secret_file"] = str(file)
         n1.config_file.write_text(json.dumps(settings))
-        n3.prefix = prefix(third)
+        n3.release = third
         cluster.start_ready()
         lead(cluster, n3)
 

@@ -2,7 +2,7 @@
 
 from caserver.cli import main
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, wait_for
-from tests.testkit.processes.other_releases import V0_3, installed, prefix
+from tests.testkit.processes.other_releases import V0_3, installed
 
 NEWER = ("barred", "barred add -method=aws vm-1", "readmit vm-1", "invite -method=aws")
 
@@ -10,7 +10,7 @@ NEWER = ("barred", "barred add -method=aws vm-1", "readmit vm-1", "invite -metho
 def test_a_command_that_the_server_does_not_know_points_to_an_upgrade(tmp_path, capsys):
     with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
         (node,) = cluster
-        node.prefix = prefix(installed(V0_3.commit, tmp_path))
+        node.release = installed(V0_3.commit)
         cluster.start_ready()
         wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
         environ = {"CASERVER_HTTP_ADDR": node.url, "CASERVER_HTTP_TOKEN": MANAGEMENT}

@@ -22,15 +22,15 @@ from tests.testkit.processes.mixed_cluster import (
     start,
     write,
 )
-from tests.testkit.processes.other_releases import FORMER, installed, prefix
+from tests.testkit.processes.other_releases import FORMER, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 
 Program = dict[str, str]
 
 
 @pytest.fixture(scope="module")
-def former(tmp_path_factory: pytest.TempPathFactory) -> Program:
-    return installed(FORMER.commit, tmp_path_factory.mktemp("former"))
+def former() -> Program:
+    return installed(FORMER.commit)
 
 
 class Host:
@@ -82,7 +82,7 @@ def test_an_upgrade_is_undone_under_traffic_even_after_its_finish(tmp_path: Path
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.release = former
         cluster.start_ready()
         _, moved = hosts = [Host(cluster, stack, name, former) for name in ("old", "moved")]
 
@@ -117,7 +117,7 @@ def test_each_release_finishes_a_revocation_that_the_other_has_begun(tmp_path: P
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, _ = cluster
         for node in cluster:
-            node.prefix = prefix(former)
+            node.release = former
         cluster.start_ready()
         hosts = [Host(cluster, stack, name, program) for name, program in (("old", former), ("new", CURRENT))]
 

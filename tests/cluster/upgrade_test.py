@@ -39,7 +39,7 @@ from tests.testkit.processes.mixed_cluster import (
     start,
     write,
 )
-from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installed, prefix
+from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
 from tests.testkit.trials.torture_load import CONNECT
@@ -48,8 +48,8 @@ second = mixed_cluster.second
 
 
 @pytest.fixture(scope="module")
-def oldest(tmp_path_factory):
-    return installed(V0_1.commit, tmp_path_factory.mktemp("oldest"))
+def oldest():
+    return installed(V0_1.commit)
 
 
 def check_unfinished(new, old, oldest):
@@ -75,7 +75,7 @@ def test_a_cluster_of_the_oldest_release_is_upgraded_under_traffic(tmp_path, old
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(oldest)
+            node.release = oldest
         cluster.start_ready()
         (first_root,) = read(n1, ROOTS)["Roots"]
         for name, program in (("old", oldest), ("new", CURRENT)):
@@ -118,7 +118,7 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
     with Cluster(tmp_path, connect=connect, settings=settings, secret=secret) as cluster, ExitStack() as agents:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(second)
+            node.release = second
         cluster.start_ready()
         for name, program in (("old", second), ("new", CURRENT)):
             agents.enter_context(joined_agent(cluster, tmp_path / name, program))
@@ -150,14 +150,14 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
             replace_root(n3, [*services, tmp_path / "after/files"])
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
         cluster.stop(n3)
-        n3.prefix = prefix(second)
+        n3.release = second
         cluster.start(n3)
         assert n3.exit_code() == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
 
     with Cluster(tmp_path / "back", ["n1"], secret=secret, grows=True) as cluster:
         (node,) = cluster
-        node.prefix, node.extra = prefix(second), [f"-restore={tmp_path}/before-finish.snap"]
+        node.release, node.extra = second, [f"-restore={tmp_path}/before-finish.snap"]
         cluster.start_ready()
         assert write(node, "/v1/connect/ca/csr").json()["CSR"] == csr
 
@@ -227,7 +227,7 @@ def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path,
 def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, oldest):
     with Cluster(tmp_path, ("ca1", "ca2", "ca3")) as cluster:  # as in the guide
         n1, n2, n3 = cluster
-        n3.prefix = prefix(oldest)
+        n3.release = oldest
         linked(cluster.start_ready())
         assert level(n1) == 1, "a new cluster begins at the level that all its servers know"
         before = n1.get("/v1/snapshot").body
@@ -242,7 +242,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         assert level(n3) == HIGHEST_LEVEL
 
         cluster.stop(n3)
-        n3.prefix = prefix(oldest)
+        n3.release = oldest
         cluster.start(n3)
         assert n3.process is not None
         assert n3.process.wait(ENDS_WITHIN) == 1
@@ -251,7 +251,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
 
         cluster.stop(n3)
         n3.wipe()
-        n3.prefix, n3.extra = prefix(oldest), ["-rejoin"]
+        n3.release, n3.extra = oldest, ["-rejoin"]
         cluster.start(n3)
         cluster.wait_for_log("run the same release of caserver on both", n3)
         both = f"{n3.name} runs caserver {V0_1.version}, this server runs {release()}"
@@ -266,7 +266,7 @@ def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path,
     with Cluster(tmp_path, connect=CONNECT, settings=LONG_TIMEOUTS) as cluster:
         n1, n2, n3 = cluster
         for node in cluster:
-            node.prefix = prefix(oldest)
+            node.release = oldest
         cluster.start_ready()
         add = "operator raft add-peer n4 -address=127.0.0.1:" + str(cluster.newcomer("n4").server_port)
         for node in cluster:
@@ -287,7 +287,7 @@ def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path,
 
         for node in (n1, cluster.node("n6")):
             files = {file: file.read_bytes() for file in node.data_dir.iterdir()}
-            node.prefix, node.extra = prefix(oldest), []
+            node.release, node.extra = oldest, []
             cluster.start(node)
             assert node.exit_code() == 1
             assert "that wrote it" in node.log.splitlines()[-1]
@@ -318,7 +318,7 @@ def test_a_server_with_another_frame_version_is_not_ready_and_names_both_release
         n1, _, n3 = cluster
         assert level(n1) == HIGHEST_LEVEL
         cluster.stop(n3)
-        n3.prefix = prefix(other)
+        n3.release = other
         cluster.start(n3)
 
         check_excluded(n3, f"runs caserver {release()}, this server runs 9.0.0")
@@ -333,10 +333,10 @@ def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
     )
     with Cluster(tmp_path, settings={"acl": ACL_SETTINGS}) as cluster:
         for node in cluster:
-            node.prefix = prefix(later)
+            node.release = later
         *_, n3 = cluster.start_ready()
         cluster.stop(n3)
-        n3.prefix = []
+        n3.release = {}
         cluster.start(n3)
         assert n3.process is not None
         assert n3.process.wait(ENDS_WITHIN) == 1
@@ -353,7 +353,7 @@ def test_one_word_in_its_declaration_gives_an_operation_its_level(tmp_path):
     gated = altered(tmp_path / "gated", "9.0.0", "server/operations/cluster.py", end, f", level=9{end}")
     with Cluster(tmp_path, ["n1"], dev=True) as cluster:
         (node,) = cluster
-        node.prefix = prefix(gated)
+        node.release = gated
         cluster.start_ready()
         reply = node.get("/v1/operator/audit")
 

@@ -32,7 +32,7 @@ from tests.testkit.processes.cluster import (
     run_cli,
     wait_for,
 )
-from tests.testkit.processes.other_releases import V0_4, installed, prefix
+from tests.testkit.processes.other_releases import V0_4, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import CHROMIUM, check_accessibility, new_page, running_browser
 from tests.testkit.waiting import HANG_LIMIT
@@ -204,7 +204,7 @@ def node(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         yield request.getfixturevalue("site")[0].leader()
         return
     with Cluster(tmp_path_factory.mktemp("older"), ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
-        cluster.nodes[0].prefix = prefix(installed(V0_4.commit, tmp_path_factory.mktemp("former")))
+        cluster.nodes[0].release = installed(V0_4.commit)
         yield cluster.start_ready().leader()
 
 

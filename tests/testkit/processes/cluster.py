@@ -18,6 +18,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -46,6 +47,7 @@ SECRET_BYTES = 32
 LOG_TAIL = 60  # lines shown of each node when something fails
 
 Value = TypeVar("Value")
+Process = subprocess.Popen[bytes] | Fork
 
 
 class NotInTime(AssertionError):
@@ -142,7 +144,7 @@ class Node:
     http_port: int
     server_port: int
     forward_port: int
-    process: subprocess.Popen[bytes] | Fork | None = None
+    process: Process | None = None
     paused: bool = False
     extra: list[str] = field(default_factory=list)  # further command line arguments
     address: str = LOOPBACK
@@ -151,6 +153,7 @@ class Node:
     program: Path | None = None  # an installed caserver that runs instead
     tls: ssl.SSLContext | None = None  # of clients, if ``http_port`` serves HTTPS
     environ: dict[str, str] = field(default_factory=dict)  # further variables of its process
+    release: Mapping[str, str] = field(default_factory=dict)  # variables from ``other_releases``; empty for this one
 
     @property
     def config_file(self) -> Path:
@@ -259,18 +262,35 @@ def dies_with_us(command: list[str]) -> list[str]:
     return [setpriv, "--pdeathsig", "KILL", *command] if setpriv else command
 
 
+def spawn(command: Sequence[str], environ: Mapping[str, str], output: IO[bytes], errors: IO[bytes]) -> Process:
+    """Start a command. In tests, a module of Python that dies with this program is forked from a template."""
+    python = dies_with_us([sys.executable, "-m"])
+    if Cluster.templates is not None and command[: len(python)] == python and Cluster.templates.can_fork(environ):
+        return Cluster.templates.start(command[len(python) :], ROOT, environ, output, errors)
+    return subprocess.Popen(
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=errors,
+        cwd=ROOT,
+        start_new_session=True,  # Ctrl-C reaches only this program, which stops the servers in order
+        env=environ,
+    )
+
+
 def run_cli(*arguments: str, environ: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Run a caserver command to its end."""
-    environment = {**os.environ, **WITHOUT_RICH, **(environ or {})}
-    return subprocess.run(
-        agent_command(*arguments),
-        capture_output=True,
-        text=True,
-        timeout=HANG_LIMIT,
-        check=False,
-        cwd=ROOT,
-        env=environment,
-    )
+    command = dies_with_us([*agent_command(), *arguments])
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        process = spawn(command, {**os.environ, **WITHOUT_RICH, **(environ or {})}, output, errors)
+        try:
+            code = process.wait(HANG_LIMIT)
+        finally:
+            process.kill()
+            process.wait()
+        output.seek(0)
+        errors.seek(0)
+        return subprocess.CompletedProcess(command, code, output.read().decode(), errors.read().decode())
 
 
 def keygen() -> str:
@@ -446,24 +466,10 @@ class Cluster:
     def start(self, *nodes: Node) -> None:
         """Start the given servers, by default all, without waiting."""
         for node in nodes or self.nodes:
+            environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1", **node.environ, **node.release}
             with node.log_file.open("ab") as log:
-                node.process = self._spawn(node, log)
+                node.process = spawn(self.command(node), environ, log, log)
             node.paused = False
-
-    def _spawn(self, node: Node, log: IO[bytes]) -> subprocess.Popen[bytes] | Fork:
-        command, python = self.command(node), dies_with_us([sys.executable, "-m"])
-        environ = {**os.environ, **WITHOUT_RICH, "PYTHONUNBUFFERED": "1", **node.environ}
-        if self.templates is not None and command[: len(python)] == python:
-            return self.templates.start(command[len(python) :], ROOT, environ, log)
-        return subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            cwd=ROOT,
-            start_new_session=True,  # Ctrl-C reaches only this program, which stops the servers in order
-            env=environ,
-        )
 
     def start_ready(self) -> Self:
         """Start every server and wait until it serves roots."""

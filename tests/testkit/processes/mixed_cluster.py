@@ -13,7 +13,7 @@ import pytest
 from caserver.server.raft.engine import SNAPSHOT_EVERY
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import ANSWERS_WITHIN, MANAGEMENT, run_cli, wait_for
-from tests.testkit.processes.other_releases import V0_2, installed, prefix
+from tests.testkit.processes.other_releases import V0_2, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.traffic.handshake import Proxy, shake
 
@@ -26,8 +26,8 @@ PAUSE = 0.1  # seconds between two rounds of a client
 
 
 @pytest.fixture(scope="module")
-def second(tmp_path_factory):
-    return installed(V0_2.commit, tmp_path_factory.mktemp("second"))
+def second():
+    return installed(V0_2.commit)
 
 
 def cli(node, words, *, code=0, program=CURRENT):
@@ -57,7 +57,7 @@ def lead(cluster, node):
 
 def start(cluster, node, program):
     """Start a server, and wait until it is linked with all others."""
-    node.prefix = prefix(program)
+    node.release = program
     cluster.start(node)
     cluster.wait_ready(node)
     linked(cluster)

@@ -1,13 +1,15 @@
-"""Start servers by forking a process that has imported caserver: the imports take most of the time of a start.
+"""Start servers, agents and commands by forking a process that has imported caserver: the imports take most of a start.
 
-A fork runs ``python -m MODULE ARGUMENTS`` with its own session, environment and output. Its hash seed, umask, resource
-limits and ``PYTHON*`` variables are those of its template.
+A fork runs ``python -m MODULE ARGUMENTS`` with its own session, environment and output. Its hash seed, umask and resource
+limits are those of its template. Each release has its own templates. A template hides faults of imports, so
+``tests/e2e/start_up_test.py`` starts new interpreters.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
+import gc
 import importlib
 import json
 import os
@@ -16,8 +18,9 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
@@ -28,8 +31,13 @@ MODULES = (
     "caserver.server.daemon.daemon",
     "caserver.server.node.channel",
     *(f"caserver.server.providers.vault.{name}" for name in ("cleanup", "provider", "session")),
+    "caserver.host.workload.process",
     "encodings.idna",
 )
+# The same before release 0.4.0.
+FORMER_MODULES = ("caserver.cli", "caserver.agent.daemon", "caserver.node.channel", "caserver.workload.process")
+RELEASE = ("PYTHONPATH", "PYTHONSAFEPATH")  # the variables that choose a release
+READ_AT_START = ("PYTHON", "LD_", "OPENSSL_", "LANG", "LC_", "TZ")  # by the interpreter and its libraries
 PR_SET_PDEATHSIG = 1
 MESSAGE_MAX = 1 << 17  # bytes
 POLL = 0.01  # seconds between two checks whether a fork has ended; only its template can wait for it
@@ -37,24 +45,45 @@ TEMPLATES = 3  # used in turn, so that the servers of a cluster have different h
 
 
 class Templates:
-    """Starts its templates with the first fork, and replaces those that have ended."""
+    """Starts the templates of a release with its first fork, and replaces those that have ended."""
 
     def __init__(self) -> None:
-        self._waiting = deque[Template]()
+        self._waiting = defaultdict[tuple[str | None, ...], deque[Template]](deque)  # by release
+        self._lock = threading.Lock()
+        self._usual = dict(os.environ)
 
-    def start(self, arguments: Sequence[str], directory: Path, environ: Mapping[str, str], log: IO[bytes]) -> Fork:
+    def can_fork(self, environ: Mapping[str, str]) -> bool:
+        """Return whether a process with these variables would start like a template."""
+        changed = {name for name, _ in environ.items() ^ self._usual.items()} - {*RELEASE, "PYTHONUNBUFFERED"}
+        return not any(name.startswith(READ_AT_START) for name in changed)
+
+    def start(
+        self,
+        arguments: Sequence[str],
+        directory: Path,
+        environ: Mapping[str, str],
+        output: IO[bytes],
+        errors: IO[bytes],
+    ) -> Fork:
         """Run a module; ``arguments`` begin with its name."""
-        self._waiting = deque(each for each in self._waiting if not each.has_ended())
-        while len(self._waiting) < TEMPLATES:
-            self._waiting.append(Template(directory, environ))
-        self._waiting.rotate()
-        template = self._waiting[0]
-        pid = template.ask({"arguments": arguments, "environ": environ}, log.fileno())
+        release = tuple(map(environ.get, RELEASE))
+        with self._lock:
+            waiting = self._waiting[release] = deque(each for each in self._waiting[release] if not each.has_ended())
+            while len(waiting) < (1 if _is_other_release(environ) else TEMPLATES):
+                waiting.append(Template(directory, environ))
+            waiting.rotate()
+            template = waiting[0]
+        pid = template.ask({"arguments": arguments, "environ": environ}, output.fileno(), errors.fileno())
         return Fork(template, pid)
 
     def close(self) -> None:
-        for template in self._waiting:
-            template.close()
+        for waiting in self._waiting.values():
+            for template in waiting:
+                template.close()
+
+
+def _is_other_release(environ: Mapping[str, str]) -> bool:
+    return "PYTHONSAFEPATH" in environ
 
 
 class Template:
@@ -64,7 +93,7 @@ class Template:
         self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-m", __name__], stdin=theirs, cwd=directory, env=environ, start_new_session=True
+                [sys.executable, "-P", "-u", __file__], stdin=theirs, cwd=directory, env=environ, start_new_session=True
             )
 
     def has_ended(self) -> bool:
@@ -83,7 +112,7 @@ class Template:
                 socket.send_fds(self._socket, [json.dumps(request).encode()], [theirs.fileno(), *descriptors])
             if answer := ours.recv(MESSAGE_MAX):
                 return json.loads(answer)
-        raise ChildProcessError(f"the template of servers ended with exit code {self.close()}; see standard error")
+        raise ChildProcessError(f"the template ended with exit code {self.close()}; see standard error")
 
 
 class Fork:
@@ -120,11 +149,11 @@ class Fork:
         self.send_signal(signal.SIGKILL)
 
 
-def _serve(requests: socket.socket) -> tuple[dict[str, Any], int]:
-    """Answer requests, and exit after the last one. Only a fork returns, with its request and its log."""
+def _serve(requests: socket.socket) -> tuple[dict[str, Any], list[int]]:
+    """Answer requests, and exit after the last one. Only a fork returns, with its request and its two outputs."""
     codes: dict[int, int] = {}
-    while (received := socket.recv_fds(requests, MESSAGE_MAX, 2))[0]:
-        request, (reply, *log) = json.loads(received[0]), received[1]
+    while (received := socket.recv_fds(requests, MESSAGE_MAX, 3))[0]:
+        request, (reply, *outputs) = json.loads(received[0]), received[1]
         with socket.socket(fileno=reply) as asking:
             if (pid := request.get("reap")) is not None:
                 if pid not in codes and (found := os.waitpid(pid, os.WNOHANG))[0]:
@@ -132,9 +161,10 @@ def _serve(requests: socket.socket) -> tuple[dict[str, Any], int]:
                 answer = codes.get(pid)
             elif answer := os.fork():
                 codes.pop(answer, None)  # the kernel reuses pids
-                os.close(*log)
+                for output in outputs:
+                    os.close(output)
             else:
-                return request, log[0]
+                return request, outputs
             with contextlib.suppress(BrokenPipeError):
                 asking.send(json.dumps(answer).encode())
     raise SystemExit
@@ -154,22 +184,32 @@ def _preload() -> None:
             decode(b"")  # the first call builds the decoder
 
 
-def _main() -> None:
-    from caserver.cli.programs.agent import loading  # here, so that only a template loads the commands
+def _preload_other_release() -> None:
+    package = Path(os.environ["PYTHONPATH"], "caserver")
+    for module in MODULES if (package / "server").is_dir() else FORMER_MODULES:
+        importlib.import_module(module)
 
-    with loading():  # a collection in a fork would copy all memory
+
+def _main() -> None:
+    gc.disable()
+    if _is_other_release(os.environ):
+        _preload_other_release()
+    else:
+        sys.path.insert(0, str(Path.cwd()))  # as with ``python -m``
         _preload()
+    gc.freeze()  # a collection in a fork would copy all memory
+    gc.enable()
     template = os.getpid()
     with socket.socket(fileno=0) as requests:
-        request, log = _serve(requests)
+        request, outputs = _serve(requests)
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != template:
         return
     os.setsid()
     os.set_inheritable(os.open(os.devnull, os.O_RDONLY), True)  # the lowest free descriptor is standard input
-    for output in (1, 2):
-        os.dup2(log, output)
-    os.close(log)
+    for standard, output in enumerate(outputs, 1):
+        os.dup2(output, standard)
+        os.close(output)
     os.environ.clear()
     os.environ.update(request["environ"])
     sys.argv = request["arguments"]

@@ -5,13 +5,12 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from tests.testkit.processes.cluster import ROOT, WITHOUT_RICH, agent_command, dies_with_us
+from tests.testkit.processes.cluster import WITHOUT_RICH, Process, agent_command, dies_with_us, spawn
 from tests.testkit.waiting import HANG_LIMIT
 
 
@@ -30,7 +29,7 @@ class WorkloadAgent:
         self._notices = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._notices.bind(os.fspath(directory / "notify"))
         self._notices.settimeout(HANG_LIMIT)
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Process | None = None
 
     def __enter__(self) -> Self:
         self.start()
@@ -49,7 +48,7 @@ class WorkloadAgent:
         return self.log_file.read_text(errors="replace")
 
     @property
-    def process(self) -> subprocess.Popen[bytes]:
+    def process(self) -> Process:
         assert self._process is not None
         return self._process
 
@@ -60,14 +59,8 @@ class WorkloadAgent:
 
     def launch(self) -> None:
         with self.log_file.open("ab") as log:
-            self._process = subprocess.Popen(
-                dies_with_us([*self._command, "workload", *self.arguments]),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                cwd=ROOT,
-                env={**self._environ, "NOTIFY_SOCKET": self._notices.getsockname()},
-            )
+            command = dies_with_us([*self._command, "workload", *self.arguments])
+            self._process = spawn(command, {**self._environ, "NOTIFY_SOCKET": self._notices.getsockname()}, log, log)
 
     def await_notice(self, notice: str) -> None:
         while self._notices.recv(4096).decode() != notice:

@@ -7,7 +7,9 @@ from contextlib import closing
 
 import pytest
 
+from caserver.common.environment import release
 from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT
+from tests.testkit.processes.other_releases import V0_4, V0_5, installed
 from tests.testkit.processes.preloaded import TEMPLATES, Templates
 
 pytestmark = pytest.mark.slow  # each template imports the whole server
@@ -27,7 +29,7 @@ def once(code):
 def started(templates, file, code, **environ):
     """Run ``code`` in a fork, with its output in ``file``."""
     with file.open("ab") as log:
-        return templates.start(once(code), ROOT, environ, log)
+        return templates.start(once(code), ROOT, environ, log, log)
 
 
 def test_a_fork_has_its_own_environment_output_and_exit_code(templates, tmp_path):
@@ -35,6 +37,20 @@ def test_a_fork_has_its_own_environment_output_and_exit_code(templates, tmp_path
 
     assert fork.wait() == 3
     assert (tmp_path / "log").read_text() == "{'A': 'b'}"
+
+
+def test_a_fork_runs_the_release_that_its_variables_choose(templates, tmp_path):
+    code = "from caserver.common.environment import release; os.write(1, release().encode() + b' '); os._exit(0)"
+
+    for variables in (installed(V0_4.commit), installed(V0_5.commit), {}):
+        started(templates, tmp_path / "log", code, **variables).wait()
+
+    assert (tmp_path / "log").read_text().split() == [V0_4.version, V0_5.version, release()]
+
+
+@pytest.mark.parametrize(("name", "is_forked"), [("PYTHONPATH", True), ("PYTHONUTF8", False), ("LD_PRELOAD", False)])
+def test_a_variable_that_acts_at_the_start_needs_a_new_interpreter(templates, name, is_forked):
+    assert templates.can_fork({**os.environ, "CONSUL_HTTP_ADDR": "a", name: "1"}) == is_forked
 
 
 def test_the_servers_of_a_cluster_have_different_hash_seeds(templates, tmp_path):
@@ -49,7 +65,7 @@ def test_a_fork_dies_with_its_template_which_is_replaced(templates, tmp_path):
     output, theirs = socket.socketpair()
     with output:
         with theirs:
-            fork = templates.start(once("os.write(1, b'%d' % os.getppid()); signal.pause()"), ROOT, {}, theirs)
+            fork = templates.start(once("os.write(1, b'%d' % os.getppid()); signal.pause()"), ROOT, {}, theirs, theirs)
         output.settimeout(ENDS_WITHIN)
         os.kill(int(output.recv(64)), signal.SIGKILL)
         assert output.recv(64) == b""  # the fork has ended

@@ -23,7 +23,6 @@ from tests.testkit.processes.cluster import (
     run_cli,
     wait_for,
 )
-from tests.testkit.processes.other_releases import prefix
 from tests.testkit.programs import units
 from tests.testkit.programs.examples import (
     ANY_SERVICE,
@@ -81,7 +80,7 @@ class Site:
         cluster = Cluster(self._directory / "servers", addresses=addresses, settings=settings, connect=connect)
         self.cluster = self._stack.enter_context(cluster)
         for node in cluster:
-            node.extra, node.prefix = [f"-https-port={ports[0]}"], prefix(self._variables)
+            node.extra, node.release = [f"-https-port={ports[0]}"], self._variables
         cluster.start()
         subprocess.run(
             ["javac", *(f"-J{each}" for each in JAVA_OPTIONS), "-d", self._directory, _HERE / "Peer.java"], check=True
