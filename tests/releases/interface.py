@@ -1,6 +1,6 @@
-"""The public interface as lines of text, and its comparison with ``interface.txt``.
+"""The public interface as lines of text, and its comparison with ``interface.txt``, which lists the items of all releases.
 
-``python -m tests.releases.interface`` adds new items to the list. It never removes one.
+``python -m tests.releases.interface`` adds the new items of a release to the list. It never removes one.
 """
 
 import asyncio
@@ -13,7 +13,6 @@ from pathlib import Path
 
 LIST = Path(__file__).with_name("interface.txt")
 ROOT = Path(__file__).parents[2]
-APPEND = ".venv/bin/python -m tests.releases.interface"
 MODULES = ("caserver.client", "caserver.client.client", "caserver.errors")
 _SPECIAL = ("__init__", "__enter__", "__exit__")
 _EVERY_ROUTE = {"dc", "ns", "pretty"}

@@ -10,12 +10,14 @@ def offered():
     return interface.offered()
 
 
-def test_everything_that_was_offered_still_is(offered):
+def test_everything_that_a_release_has_offered_is_still_offered(offered):
     assert interface.broken(interface.read(), offered) == [], "restore these; never remove a line of interface.txt"
 
 
-def test_everything_that_is_offered_is_listed(offered):
-    assert sorted(offered - interface.read()) == [], f"to promise these, run {interface.APPEND}"
+def test_a_new_item_needs_no_line_until_its_release(offered):
+    new = {"route GET /v1/new", *interface.python("caserver.client.new", lambda required: required)}
+
+    assert interface.broken(interface.read(), offered | new) == []
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
-"""Recordings of each cluster level in ``tests/levels``, and their comparison with the code.
+"""Recordings of each released cluster level in ``tests/levels``, and their comparison with the code.
 
 ``N.shapes`` lists every member of everything that is stored or sent. ``N.log.xz`` holds sequences of commands, each with
-its result and the hash of the state after it. ``python -m tests.testkit.judges.levels N`` records both with the imported code.
+its result and the hash of the state after it. ``python -m tests.testkit.judges.levels`` records both when a level is released.
+Until then, the tests that need the shapes or sequences of that level get them from the imported code.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import random
 import re
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any, get_args, get_origin
 
@@ -37,7 +39,7 @@ from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
 from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
-from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, NAME_BARS_LEVEL, PRESENCE_LEVEL
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, MACHINES_LEVEL, NAME_BARS_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState, KeyName, PendingKey, RootID, Stolen
@@ -55,7 +57,7 @@ from caserver.server.state.stored.revocation_commands import (
 from tests.testkit.builders import acl_states, partner_states, states
 
 RECORDINGS = Path(__file__).resolve().parents[2] / "levels"
-RELEASED = 4  # levels up to this one are never recorded again
+RELEASED = 5  # levels up to this one have a recording, which never changes
 RUNS, STEPS = 100, 100
 _FAULTS_MAX, _MORE_ROUNDS = 3, 10
 _UNSET = " (may be unset)"
@@ -115,6 +117,8 @@ def _in_maps(annotation: Any) -> list[Any]:
 
 def recorded_shapes(level: int) -> set[str]:
     """Return the lines of a level; its file has only those that it adds."""
+    if level > RELEASED:
+        return shapes()
     texts = ((RECORDINGS / f"{each}.shapes").read_text() for each in range(1, level + 1))
     return {_without_modules(line) for text in texts for line in text.splitlines()}
 
@@ -134,7 +138,8 @@ def shape_faults(level: int) -> list[str]:
 
 def recorded_runs(level: int) -> list[Any]:
     """Return each sequence: its first state, and its steps as pairs of command and effect."""
-    return [json.loads(line) for line in lzma.decompress((RECORDINGS / f"{level}.log.xz").read_bytes()).splitlines()]
+    text = _drawn_runs(level) if level > RELEASED else lzma.decompress((RECORDINGS / f"{level}.log.xz").read_bytes())
+    return [json.loads(line) for line in text.splitlines()]
 
 
 def behaviour_faults(level: int) -> list[str]:
@@ -354,8 +359,9 @@ def _endings(state: CAState, name: str, at: int) -> list[commands.Command]:
     ]
 
 
-def record(level: int) -> None:
-    """Record ``level``, which is the highest one of the imported code."""
+@cache
+def _drawn_runs(level: int) -> bytes:
+    """Return new sequences, one in each line. ``level`` is the highest one of the imported code."""
     runs: list[str] = []
     missing = {each.__name__ for each in get_args(commands.Command) if each.level <= level} - {"RaiseLevel"}
 
@@ -382,13 +388,18 @@ def record(level: int) -> None:
     for number in range(_MORE_ROUNDS):  # chance may leave out a command
         if missing:
             seed(number)(run)()
-    (RECORDINGS / f"{level}.log.xz").write_bytes(lzma.compress("\n".join(runs).encode()))
+    return "\n".join(runs).encode()
+
+
+def record(level: int) -> None:
+    """Write the files of ``level``, which is the highest one of the imported code."""
+    (RECORDINGS / f"{level}.log.xz").write_bytes(lzma.compress(_drawn_runs(level)))
     (RECORDINGS / f"{level}.shapes").write_text(
         "".join(f"{each}\n" for each in sorted(shapes() - recorded_shapes(level - 1)))
     )
 
 
 if __name__ == "__main__":
-    if int(sys.argv[1]) <= RELEASED:
-        sys.exit(f"level {sys.argv[1]} is released: put the change into a higher level")
-    record(int(sys.argv[1]))
+    if HIGHEST_LEVEL <= RELEASED:
+        sys.exit(f"level {HIGHEST_LEVEL} is released, and its recording never changes")
+    record(HIGHEST_LEVEL)

@@ -1,4 +1,4 @@
-"""The bytes and the behaviour of each cluster level stay as recorded. Each release recorded its own level."""
+"""The bytes and the behaviour of each released cluster level stay as recorded. Each release recorded its own level."""
 
 import json
 import subprocess
@@ -12,25 +12,33 @@ from caserver.server.state.stored.commands import Command, RaiseLevel
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.judges import levels
 from tests.testkit.processes.cluster import ROOT
-from tests.testkit.processes.other_releases import altered
+from tests.testkit.processes.other_releases import FORMER, altered
 
 LEVELS = range(1, HIGHEST_LEVEL + 1)
+RELEASED_LEVELS = range(1, levels.RELEASED + 1)
 RECIPE = "see 'Keep releases compatible' in development.md"
 
 
 @pytest.mark.quick(cases=1)
-@pytest.mark.parametrize("level", LEVELS)
+@pytest.mark.parametrize("level", RELEASED_LEVELS)
 def test_the_declarations_of_a_level_keep_their_bytes(level):
     assert levels.shape_faults(level) == [], RECIPE
 
 
 @pytest.mark.quick(cases=1)
-@pytest.mark.parametrize("level", LEVELS[::-1])
+@pytest.mark.parametrize("level", RELEASED_LEVELS[::-1])
 def test_the_commands_of_a_level_keep_their_effect(level):
     assert levels.behaviour_faults(level) == [], RECIPE
 
 
-def test_every_declaration_belongs_to_a_level():
+def test_exactly_the_released_levels_have_a_recording():
+    files = {f"{level}.{suffix}" for level in RELEASED_LEVELS for suffix in ("shapes", "log.xz")}
+
+    assert {file.name for file in levels.RECORDINGS.iterdir()} == files
+    assert FORMER.level <= levels.RELEASED <= HIGHEST_LEVEL <= levels.RELEASED + 1
+
+
+def test_a_new_declaration_needs_a_level_that_is_not_released():
     assert levels.shapes() == levels.recorded_shapes(HIGHEST_LEVEL), RECIPE
 
 
