@@ -7,6 +7,7 @@ It only tells a holder that is still moving from one that is silent.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import takewhile
 from math import ceil, inf
 
 from msgspec import Struct, field
@@ -189,7 +190,8 @@ def add_partners(evidence: Evidence, state: CAState, goal: Goal, timing: Timing,
             evidence.undelivered.append(partner.trust_domain)
         else:
             evidence.moving += timing.waited < RENEW_WINDOW_MIN + GRACE
-    evidence.findings = sorted([*found, *evidence.findings], key=lambda finding: finding.reason not in FAILURES)
+    failing = [*takewhile(lambda finding: finding.reason in FAILURES, evidence.findings)]
+    evidence.findings = [*failing, *found, *evidence.findings[len(failing) :]]
 
 
 def unable_partners(state: CAState, findings: Iterable[Finding]) -> tuple[str, ...]:

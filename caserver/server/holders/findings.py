@@ -12,6 +12,8 @@ from caserver.server.holders.reasons import FAILURES, USUAL
 from caserver.server.state.stored.value import Value
 
 NAMED_MAX = 100  # holders in a list
+_SHARE = 20  # holders of one owner and one kind that come before those of the next kind
+_ROUTINE = 2  # the first ``rank_of`` holders that need no action
 
 
 class Finding(Value, frozen=True, array_like=True):
@@ -75,23 +77,27 @@ class Group(Value, frozen=True):
 def in_order(found: Iterable[tuple[Holder, FullFinding]]) -> list[FullFinding]:
     """Return failing holders first, and vanished machines last.
 
-    Within each kind, the owners take turns, so that a caller with many names displaces no other.
+    A list ends after ``NAMED_MAX`` holders. So the owners take turns within each kind, and the failures of one owner beyond its
+    share come after the other holders that need an action. Otherwise one token with many failing machines would hide each
+    host that ``-force`` has cut off.
     """
     turns = Counter[tuple[int, Holder]]()
-    ranked = list[tuple[tuple[int, int, str, str], FullFinding]]()
+    ranked = list[tuple[tuple[bool, bool, int, int, str, str], FullFinding]]()
     for holder, finding in found:
         kind = rank_of(finding)
         turns[key := (kind, holder.owner)] += 1
-        ranked.append(((kind, turns[key], finding.service, finding.holder), finding))
+        is_routine = kind >= _ROUTINE
+        is_surplus = not is_routine and turns[key] > _SHARE
+        ranked.append(((is_routine, is_surplus, kind, turns[key], finding.service, finding.holder), finding))
     return [finding for _, finding in sorted(ranked, key=lambda pair: pair[0])]
 
 
 def rank_of(finding: FullFinding | None) -> int:
     """Return the place of a kind of holders in lists."""
     if finding is None:
-        return 2
+        return _ROUTINE
     if finding.reason in FAILURES or finding.last_failure:
         return 0
     if finding.is_vanished:
-        return 3
-    return 2 if finding.reason in USUAL or finding.is_skipped else 1
+        return _ROUTINE + 1
+    return _ROUTINE if finding.reason in USUAL or finding.is_skipped else 1

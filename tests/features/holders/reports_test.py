@@ -221,6 +221,23 @@ async def test_a_liar_hides_no_other_holder(fleet):
     assert [each["Holder"] for each in found["Holders"] if each["Service"] == "web"] == ["host web-2"]
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("has_partner", [False, True])
+async def test_force_names_a_silent_host_beside_many_failures_of_one_token(fleet, has_partner):
+    await fleet.agent("web-1")
+    (await fleet.agent("web-2")).is_running = False
+    shared = await fleet.reporting(await fleet.token("a"))
+    for number in range(110):
+        shared.name = f"a{number}"
+        await shared.report(Obstacle="WriteFailed")
+    if has_partner:
+        await add_file_partner(fleet)
+
+    behind = named(await fleet.revoke({"host": "web-1"}, force=True))
+
+    assert (len(behind), behind[0][1], ("host web-2", "Silent") in behind) == (100, "WriteFailed", True)
+
+
 async def test_a_grant_alone_makes_no_holder(fleet):
     agent = await fleet.agent("web-1")
     token = (await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "web"}]))["SecretID"]
