@@ -1,15 +1,18 @@
-"""Lets a blocking query show that its holder is connected."""
+"""Lets a blocking query show that its holder is connected, and tells an agent if its query cannot show that."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from msgspec.structs import replace
+
+from caserver.common.net.signs_of_life import DIGEST
 from caserver.errors import InvalidQuery
-from caserver.pki.effect_report import ANNOUNCED, REPORTER
+from caserver.pki.effect_report import ANNOUNCED, HEADER, REPORTER
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
-from caserver.server.api.call import Call, NodeView
+from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.freshness import refresh
 from caserver.server.holders.attendance import reader_of
 
@@ -31,6 +34,27 @@ async def attending(node: NodeView, call: Call, service: str = "") -> AsyncItera
         yield
     finally:
         contacts.end(holder, reporter)
+
+
+def is_unrecognized(node: NodeView, call: Call) -> bool:
+    """Return whether an agent has sent an invalid token with its query, so that it does not count as connected.
+
+    The roots need no token, and an agent measures the life of its token by its own clock. So it would look away until its next
+    login, for up to half an hour after a wrong clock of the servers or a pause of its machine.
+    """
+    token, reporter = call.options.token, call.options.flags.get(REPORTER, "")
+    return bool(token and ANNOUNCED.fullmatch(reporter)) and node.gate.is_valid(token) is False
+
+
+def asking_for_report(roots: Reply) -> Reply:
+    """Return roots after which an agent of any release reports again. The refusal of that report makes it log in.
+
+    They have no digest, because each sign of life in the next query would repeat the request.
+    """
+    if HEADER not in roots.headers:
+        return roots
+    headers = {name: value for name, value in roots.headers.items() if name != DIGEST}
+    return replace(roots, headers=headers | {HEADER: "invalid-token"}, is_shared=False)
 
 
 async def _holder(node: NodeView, call: Call) -> str:

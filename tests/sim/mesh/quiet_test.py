@@ -2,7 +2,9 @@
 
 import re
 
+from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.plan import Episode, Plan
+from tests.sim.mesh.presence import SHOWN_WITHIN
 from tests.sim.mesh.world import World, simulate
 
 _ANSWER = re.compile(r"day \S+ (\S+) (\S+) -> (\S+) (\w+) (\S+): 200")
@@ -91,5 +93,28 @@ def test_an_agent_does_not_poll_while_its_command_runs():
 
         assert any("/report" in target for target in targets)
         assert not [target for target in targets if re.search(r"[?&]wait=1s", target)]
+
+    run(story)
+
+
+def test_an_agent_is_shown_as_connected_again_soon_after_a_wrong_clock_has_ended_its_token():
+    def set_clocks(world: World, error: float) -> None:
+        for server in world.cluster.servers.values():
+            server.clock.set(error)
+        world.cluster.refresh()
+
+    def story(world: World) -> None:
+        set_clocks(world, 2 * HOUR)
+        host = world.hosts[0]
+        server = {name: server for _, name, server, _ in answers(world, 0)}[host.name]
+        host.servers.addresses = (f"https://{server}:8501",)  # another server would ask for a report anyway
+        host.servers.move_on()
+        world._wait(10)
+        set_clocks(world, 0)
+        world._wait(SHOWN_WITHIN)
+        before, world.presence.expects_faults = world.counts["checked: present"], False
+        world._wait(20)
+
+        assert world.counts["checked: present"] > before
 
     run(story)

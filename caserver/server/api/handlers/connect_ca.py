@@ -35,7 +35,7 @@ from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import Caller
 from caserver.server.api import consent, status
-from caserver.server.api.attendance import attending
+from caserver.server.api.attendance import asking_for_report, attending, is_unrecognized
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.server.api.cas import configuration_cas
 from caserver.server.api.documents import ca as documents
@@ -162,12 +162,14 @@ async def get_roots(node: NodeView, call: Call) -> Reply:
     ``wait`` below 5 s.
 
     A blocking query with a token shows that its holder is connected. A client that reports adds ``?reporter=``.
+    If its token is invalid, it gets no signs and no digest, and another ``X-Caserver-Reports``.
     """
     check_ca(node, call)
     call.options.flag("pem")
     call.options.seconds("longest")
     has_roots = _HasRoots(node, call.options.flags.get("digest"), "servers" in call.options.flags)
-    return _shared_roots(node, call, await newer_roots(node, call, has_roots))
+    reply = _shared_roots(node, call, await newer_roots(node, call, has_roots))
+    return asking_for_report(reply) if is_unrecognized(node, call) else reply
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +203,7 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
 async def newer_roots(node: NodeView, call: Call, is_same: Callable[[], bool] | None = None) -> CAState:
     """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
     async with attending(node, call):
+        is_same = None if is_unrecognized(node, call) else is_same
         has_waited = await block(node, call, with_servers(node, call.options, roots_index), is_same)
     if not has_waited:
         await refresh(node, call.options)

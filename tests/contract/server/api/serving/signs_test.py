@@ -88,6 +88,19 @@ async def test_a_changed_grant_ends_the_wait_only_in_place_of_the_next_sign(worl
         assert "X-Caserver-Grants" in (await head(reader)).headers
 
 
+@pytest.mark.parametrize("reporter", ["", "0" * 16])
+async def test_an_agent_with_an_invalid_token_is_asked_for_a_report_in_place_of_a_sign(world: World, reporter) -> None:
+    usual = (await world.fetch("GET", ROOTS)).headers["X-Caserver-Reports"]
+    path = await query(world, f"wait=25s&longest=60s&reporter={reporter}&token=expired")
+    async with waiting(world, path) as reader:
+        await world.clock.advance(26)
+        first = await head(reader)
+
+    assert first.status == (200 if reporter else 100)
+    if reporter:  # with a digest, the signs of the next query would repeat this answer
+        assert (first.headers["X-Caserver-Reports"] != usual, "X-Caserver-Digest" in first.headers) == (True, False)
+
+
 async def test_new_leaves_do_not_change_the_digest(world: World) -> None:
     before = await query(world)
     assert (await world.fetch("GET", f"/v1/agent/connect/ca/leaf/web?token={MASTER}")).status == 200
