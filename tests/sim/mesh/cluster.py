@@ -6,6 +6,7 @@ import asyncio
 import io
 from collections.abc import Callable
 from functools import cache
+from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from caserver.server.api.http.origin import Hosts, Restrictions
 from caserver.server.api.serving.responder import Responder
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.servers import Peer
+from caserver.server.holders.receipt import SHARED_FROM
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 from caserver.server.keys.keyring import Keyring
@@ -33,8 +35,8 @@ from caserver.server.raft.status import PeerStatus, RaftStatus
 from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.machine.state_machine import CAStateMachine
-from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, PRESENCE_LEVEL
+from caserver.server.state.stored.model import CAState, HeldBatch
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
 from tests.testkit.builders.formats import parse_initial
@@ -84,6 +86,7 @@ class Cluster:
         self.leader: Server | None = None
         self.term = 0
         self.changed_at = 0.0  # of the processes, links or clocks; as ``MeshLoop.lived``
+        self.unrecorded = set[tuple[str, int]]()  # service and end of each leaf whose holder no server can know
 
     @property
     def linked(self) -> list[Server]:
@@ -135,6 +138,14 @@ class Cluster:
         for each in running:
             each.start()
 
+    def lose_records(self) -> None:
+        """Note the leaves for which the ledger names no holder: those of pods and caches, and all from below level 4."""
+        for hour in self.machine.state.ledger.hours.values():
+            for batch in hour.batches.values():
+                holders = batch.holders if isinstance(batch, HeldBatch) else ()
+                unnamed = (service for service, holder in zip_longest(batch.services, holders) if not holder)
+                self.unrecorded.update((service, batch.not_after) for service in unnamed)
+
     def begin_anew(self, snapshot: bytes) -> None:
         """Replace all servers by new ones that start with ``-restore``."""
         meta, own = unpack(io.BytesIO(snapshot))
@@ -158,6 +169,7 @@ class Server:
         self.clock = MachineClock(world.loop)
         self.module = MemoryModule(cluster.token)
         self.disk = MemoryDisk()  # without the log
+        self._former_disk = self.disk  # at its last start
         self.process: Process | None = None
         self.log: _Log | None = None
         self.is_isolated = False  # from the other servers; hosts still reach it
@@ -174,7 +186,11 @@ class Server:
     def start(self) -> None:
         if self.runs:
             return
-        world = self._world
+        world, level = self._world, self._cluster.machine.state.level
+        has_peer = level >= SHARED_FROM and any(each.runs for each in self._cluster.servers.values())
+        if not (has_peer or (level >= PRESENCE_LEVEL and self.disk is self._former_disk)):
+            self._cluster.lose_records()
+        self._former_disk = self.disk
         self.process = world.process(self.name)
         self.clock.boot()
         self.log = _Log(self._cluster, self, (self.log or self._cluster.machine).state)

@@ -152,6 +152,11 @@ class Host:
         readings = self.agent.readings() if self.agent else ()
         return [each.labels["service"] for each in readings if each.metric == WORKLOAD_PROBLEM and not each.value]
 
+    @property
+    def refuses_roots(self) -> bool:
+        """Whether its agent says that a restore has brought a withdrawn root back."""
+        return self.agent is not None and "distrust and withdraw" in self.agent.problem(self.services[0])
+
     def at_socket(self, service: str) -> Held | None:
         identities = self.agent and self.agent.identities
         if not identities or identities.bundle is None:

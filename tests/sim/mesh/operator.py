@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 _SHORTENING = 7  # seconds between the two steps of ``withdraw``
-_UNKNOWN = re.compile(r"\(services: (.*)\)$")
+_UNKNOWN = re.compile(r"\(services: (.*?)(?: and \d+ more)?\)$")
 _CHECKS = "/v1/operator/checks"
 _COMMAND = re.compile(
     r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
@@ -142,7 +142,7 @@ class Operator:
             self._revoke({}, force=True)
 
     def _delete_gone(self, result: Result) -> bool:
-        """Delete the listed hosts that no machine is any more, as the remedy says; return whether there were any."""
+        """Delete or dismiss the listed holders that no machine is any more, as the remedy says; return whether there were any."""
         world = self._world
         running = {each.id for each in (*world.hosts, *(copy for copy in world.copies if copy.process))}
         behind = str(result["Behind"]) if result["RootIDs"] else ""
@@ -151,22 +151,54 @@ class Operator:
         for each in gone:
             world.event("revoke lists a host that is gone")
             self.delete(each)
-        return bool(gone)
+        lost = self._lost_and_gone(result) if world.revocations.leader_finishes else []
+        for each in lost:
+            world.event("revoke lists a holder that is gone, and that a restore has lost")
+            self.call("PUT", "/v1/connect/ca/dismiss", name=each)
+        return bool(gone or lost)
+
+    def _lost_and_gone(self, result: Result) -> list[str]:
+        """Return the listed holders whose machines have ended, and whose host or token cannot be deleted after a restore."""
+        world, acl = self._world, self._world.cluster.machine.state.acl
+        ended = {each.id or each.accessor for each in world.copies if not each.process} - {
+            each.id for each in world.hosts
+        }
+        lost = [each for each in ended if each and not acl.host(each) and each not in acl.tokens]
+        listed = (each for each in result["Behind"] if result["RootIDs"] and each.get("Presence") != "connected")
+        return sorted({each["Holder"] for each in listed if any(account in each["Holder"] for account in lost)})
 
     def excuse(self, result: Result) -> str:
         """Return why a revocation may need ``-force`` without a fault; empty if it must not."""
         if result["Unknown"] and self._world.cluster.machine.state.level < HOLDERS_LEVEL:
             return "holders are unknown below level 4"
+        if not self._world.revocations.leader_finishes and (lost := self._lost_and_gone(result)):
+            is_all = not result["Unknown"] and {each["Holder"] for each in result["Behind"]} == {*lost}
+            return "a holder that a restore has lost cannot be dismissed below level 5" if is_all else ""
         found = _UNKNOWN.search(result["Unknown"])
         if found is None or result["Behind"]:
             return ""
-        services = {*found[1].split(", ")} - {"cached"}
-        if not services:
-            return "a failed server has taken along who got a leaf from its cache"
-        copied = (each for each in self._world.hosts if each.id and f"the key of host {each.id}" in result["Unknown"])
-        if services <= {service for each in copied for service in each.services}:
-            return "a host with a copied or older disk counts as several machines at one address"
-        return ""
+        services, causes = {*found[1].split(", ")}, []
+        for cause, explained in self._unknowable(result).items():
+            causes += [cause] if services & explained else []
+            services -= explained
+        return "" if services else "; ".join(causes)
+
+    def _unknowable(self, result: Result) -> dict[str, set[str]]:
+        """Return the services whose holders the servers cannot know, by the cause."""
+        world = self._world
+        copied = (each for each in world.hosts if each.id and f"the key of host {each.id}" in result["Unknown"])
+        return {
+            "a failed server has taken along who got a leaf from its cache": {"cached"},
+            "a host with a copied or older disk counts as several machines at one address": {
+                service for each in copied for service in each.services
+            },
+            "all servers have lost the records of leaves from below level 4": (
+                self._unrecorded() if world.plan.level < HOLDERS_LEVEL else set()
+            ),
+        }
+
+    def _unrecorded(self) -> set[str]:
+        return {service for service, ends in self._world.cluster.unrecorded if ends > self._world.loop.wall}
 
     def back_up(self) -> None:
         self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))
@@ -206,8 +238,7 @@ class Operator:
 
         At level 1, agents take each removed root for a withdrawn one. A restored cluster cannot know that.
         """
-        problems = (host.agent.problem(host.services[0]) for host in self._world.hosts if host.agent)
-        if self._world.plan.level > 1 or not any("distrust and withdraw" in each for each in problems):
+        if self._world.plan.level > 1 or not any(host.refuses_roots for host in self._world.hosts):
             return False
         self._world.event("exempt: only agents name the command, after level 1")
         self._world.witness.is_abrupt = True

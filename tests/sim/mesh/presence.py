@@ -7,10 +7,12 @@
 from __future__ import annotations
 
 from itertools import cycle
+from math import inf
 from typing import TYPE_CHECKING
 
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import records_presence
+from tests.sim.mesh.witness import NOTICE
 
 if TYPE_CHECKING:
     from caserver.server.node.survey import Survey
@@ -29,18 +31,31 @@ class PresenceWitness:
         self._world = world
         self._servers = cycle(world.cluster.servers.values())
         self._looked_at = 0.0
+        self._refused_at: dict[Host, float] = {}  # the last look at which its agent has refused the roots
         self.expects_faults = False  # unlike ``World.has_faults``, also while the first fault begins
 
     def can_call(self, host: Host) -> bool:
         """Whether an agent runs, and no fault of its own keeps it from the servers."""
         world = self._world
         rejects_https = world.plan.checks_https_dates and (host.clock.error or world.has_wrong_servers())
-        is_hindered = host.uplink.is_cut or host.uplink.loss or rejects_https
+        refuses_roots = world.loop.lived < self._refused_at.get(host, -inf) + _PAUSE  # then it sends no token
+        is_hindered = host.uplink.is_cut or host.uplink.loss or rejects_https or refuses_roots
         has_started = host.agent is not None and world.loop.lived > host.changed_at + _CONNECTING
-        return has_started and self._is_admitted(host) and not is_hindered
+        return has_started and self._is_admitted(host) and not (is_hindered or self._is_locked_out(host))
+
+    def _is_locked_out(self, host: Host) -> bool:
+        """Whether a wrong clock keeps a host from logging in, and the servers accept none of its tokens."""
+        world = self._world
+        is_wrong = world.has_wrong_servers() or host.clock.error or world.loop.lived < host.clock.set_at + NOTICE
+        if not (host.id and is_wrong):
+            return False
+        now = max(server.clock.wall for server in world.cluster.servers.values())
+        tokens = world.cluster.machine.state.acl.tokens.values()
+        return all(token.is_expired(now) for token in tokens if token.subject == host.id)
 
     def look(self) -> None:
         world = self._world
+        self._refused_at |= {host: world.loop.lived for host in world.hosts if host.refuses_roots}
         if world.loop.lived < self._looked_at + EVERY:
             return
         self._looked_at = world.loop.lived

@@ -127,6 +127,11 @@ class PodOperator(Operator):
             return "pods do not report the leaves that a restore has lost"
         return super().excuse(result)
 
+    def _unknowable(self, result: Result) -> dict[str, set[str]]:
+        kubernetes = self._world.kubernetes
+        lost = self._unrecorded().intersection(map(kubernetes.service_of, kubernetes.served))
+        return super()._unknowable(result) | {"all servers have lost the receipts of pods": lost}
+
     def repair_pods(self) -> None:
         """Replace the pods that were denied, or that lack a working leaf according to a plan or to the servers."""
         world, kubernetes = self._world, self._world.kubernetes
