@@ -8,7 +8,7 @@ from caserver.server.state.stored.holders import Steering
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation
 from tests.testkit.api.acl_world import MASTER, get, made_token, put
-from tests.testkit.api.fleet_changes import HEADERS, restore, save
+from tests.testkit.api.fleet_changes import HEADERS, go_below_a_company, restore, save
 from tests.testkit.api.holder_reports import add_file_partner
 from tests.testkit.api.led_fleet import led_fleet, names
 from tests.testkit.api.revoking import read
@@ -270,3 +270,26 @@ async def test_orders_and_dismissals_need_level_5():
         assert [(answer.status, "level 5" in answer.text) for answer in answers] == [(409, True)] * 2
         assert (await fleet.ask({"finish": "", "plan": "", "host": "shop-1"})).status == 409
         assert "Blockers" not in read(await fleet.ask({"host": "shop-1"}))
+
+
+@pytest.mark.parametrize("is_held", [False, pytest.param(True, marks=pytest.mark.slow)])
+async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_revocation_but_no_leader(fleet, is_held):
+    company = await go_below_a_company(fleet)
+    read(await fleet.ask({"host": "shop-1", "hold" if is_held else "finish": ""}))
+    read(await put(fleet.world, "/v1/connect/ca/undo"))
+    fleet.world.leader_log.become_leader()
+    assert await fleet.run_for(60, step=20) is None
+
+    remedy = f"caserver connect ca withdraw {company}"
+    assert remedy in (await fleet.status())["Fault"]
+    assert remedy in (await fleet.ask({"finish": "", "force": ""})).text
+    assert fleet.state.root(company)
+
+    withdraw = f"/v1/connect/ca/withdraw?root={company}"
+    assert "run first: caserver connect ca rotate" in (await put(fleet.world, withdraw)).text
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    await fleet.pass_time(1)
+    read(await put(fleet.world, withdraw))
+    await fleet.finish()
+    assert await fleet.run_for(120, step=5) is not None
+    assert not await fleet.accepts(fleet.thief.leaf)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import ceil
 
@@ -144,7 +145,9 @@ class Revocations:
                 seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
             else:
-                seen = (await self._recent_look()).occasion
+                with suppress(CaserverError):  # it would stop this server, and then each next leader; readers get it
+                    await self._recent_look()
+                seen = occasion_of(self._log.state)
                 await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_occasion, seen))
 
     async def look(self) -> bool:
@@ -179,6 +182,7 @@ class Revocations:
             raise NotFound("this cluster has had no revocation")
         report = (await (self._recent_look() if request.counts else self._awaited_look())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
+        fault = plans.obstacle(self._log.state, epoch_seconds(self._clock)) or fault
         return replace(report, details=report.details and replace(report.details, fault=fault))
 
     def _kept_look(self) -> Look | None:
@@ -282,7 +286,7 @@ class Revocations:
 
     async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
-        gone = plans.roots_to_go(state, epoch_seconds(self._clock))
+        gone = plans.roots_to_remove(state, epoch_seconds(self._clock))
         changes, steps, warnings = plans.root_changes(state, gone), list[Note](), list[Note]()
         for change in changes:
             dry_run = replace(change, dry_run=True)
@@ -367,7 +371,7 @@ class Revocations:
         return replace(report, root_ids=())
 
     def _gone(self) -> list[CARoot]:
-        return plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
+        return plans.roots_to_remove(self._log.state, epoch_seconds(self._clock))
 
     async def _step(self, write: Write, step: Step, steps: list[Note]) -> Plan:
         """Take a step under a request ID of its own, and add its description to ``steps``."""

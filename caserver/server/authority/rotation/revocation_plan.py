@@ -174,14 +174,25 @@ def _must_stay(state: CAState, root: CARoot) -> bool:
 
 
 def roots_to_go(state: CAState, now: int) -> list[CARoot]:
-    """Return the roots that the unfinished revocation removes, latest first; Conflict if it would bar a given one."""
-    found = leaving(state, revoked_roots(state), now)
-    for root in (each for each in found if _must_stay(state, each)):
-        raise Conflict(
+    """Return the roots that must go before the unfinished revocation ends, latest first."""
+    return sorted(leaving(state, revoked_roots(state), now), key=lambda root: -root.epoch)
+
+
+def obstacle(state: CAState, now: int) -> str:
+    """Return why no step may be taken: it would bar a root that only an operator may give up. Empty if there is none."""
+    for root in (each for each in roots_to_go(state, now) if _must_stay(state, each)):
+        return (
             f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
             f"it. Wait until the stolen leaves expire, or give it up with: caserver connect ca withdraw {root.id}"
         )
-    return sorted(found, key=lambda root: -root.epoch)
+    return ""
+
+
+def roots_to_remove(state: CAState, now: int) -> list[CARoot]:
+    """Return ``roots_to_go`` for a step or a plan; Conflict if there is an ``obstacle``."""
+    if reason := obstacle(state, now):
+        raise Conflict(reason)
+    return roots_to_go(state, now)
 
 
 def root_changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | DistrustRoot]:
