@@ -8,6 +8,7 @@ import subprocess
 import time
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import Any
 
 import jwt
 import pytest
@@ -20,7 +21,9 @@ from tests.releases.samples import (
     DEVICE,
     FEDERATED,
     FIRST_CLUSTER,
+    HOLDERS,
     MACHINES,
+    MESH,
     PARTNER,
     PARTNER_PORT,
     POST_QUANTUM,
@@ -29,6 +32,7 @@ from tests.releases.samples import (
     WITHDRAWN,
     Sample,
     address_of,
+    has_all,
 )
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.builders import jwts
@@ -37,8 +41,10 @@ from tests.testkit.judges.invariants import verifies
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import private_key
 from tests.testkit.processes.cluster import (
+    ACL_SETTINGS,
     CONFIGURATION,
     MANAGEMENT,
+    SLOW_POLL,
     Cluster,
     Node,
     Reply,
@@ -47,11 +53,13 @@ from tests.testkit.processes.cluster import (
     free_ports,
     wait_for,
 )
+from tests.testkit.processes.mixed_cluster import ROOTS, cli, read
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs import softhsm
 from tests.testkit.rigs.nodes import split_chain
 
 LEAF = "/v1/agent/connect/ca/leaf/api"
+REVOCATION = "/v1/connect/ca/revocation"
 
 
 def assert_signs_with_acls(node, sample):
@@ -290,3 +298,71 @@ def test_a_server_continues_with_its_mldsa_root(sample: Sample, tmp_path: Path) 
 
         assert_signs_with_acls(node, sample)
         assert key_of(node.get(LEAF, token=MANAGEMENT).json()["CertPEM"]) == ("mldsa", 44)
+
+
+def summary_of(revocation: dict[str, Any]) -> dict[str, Any]:
+    """Return the orders of a revocation, and the fate of each holder."""
+    members = "Stolen", "RootIDs", "Step", "Finishes", "OnHold", "SettleSeconds", "Gone", "Unknown"
+    return {member: revocation[member] for member in members} | {
+        group: sorted((named["Holder"], named["Service"], named["LastFailure"]) for named in revocation[group]["Named"])
+        for group in ("Blockers", "Skipped", "CutOff")
+    }
+
+
+@pytest.mark.parametrize("sample", HOLDERS, ids=str)
+def test_a_revocation_waits_for_the_same_holders_while_their_leaves_are_valid(sample: Sample, tmp_path: Path) -> None:
+    """Without the stored records, the reader of the cached leaves would be unknown, and would block the revocation."""
+    with Cluster(tmp_path, sample.names) as cluster:
+        (node,) = cluster
+        node.prefix, node.environ = ["env"], sample.clock(tmp_path)
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+        wait_for("known presences", lambda: not read(node, REVOCATION)["Blockers"]["Unsure"] or None, poll=SLOW_POLL)
+
+        assert summary_of(read(node, REVOCATION)) == summary_of(sample.facts["revocation"])
+
+        assert node.put("/v1/connect/ca/dismiss?name=failing", token=MANAGEMENT).status == 200
+        assert read(node, REVOCATION)["Blockers"]["Total"] == 0
+
+
+@pytest.mark.parametrize("sample", HOLDERS, ids=str)
+def test_the_leader_finishes_a_revocation_whose_holders_have_expired(sample: Sample, tmp_path: Path) -> None:
+    with with_https(sample, tmp_path, sample.names, *free_ports(1)) as cluster:
+        (node,) = cluster
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+
+        wait_for("the withdrawal", lambda: len(read(node, ROOTS)["Roots"]) == 1 or None, poll=SLOW_POLL)
+
+        assert "Revoked: host stolen" in cli(node, "revoke -continue")
+        assert_signs_with_acls(node, sample)
+        assert "readmit" in cli(node, "invite stolen -ensure -service=web", code=1)
+        cli(node, "invite readmitted -ensure -service=web")
+
+
+@pytest.mark.parametrize("sample", MESH, ids=str)
+def test_a_cluster_still_equals_its_mesh_file_and_its_exports(sample: Sample, tmp_path: Path) -> None:
+    with Cluster(tmp_path, sample.names) as cluster:
+        (node,) = cluster
+        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        cluster.start_ready()
+
+        for arguments in ("written.hcl", "exported.hcl -prune", "exported.json -prune"):
+            assert "No changes" in cli(node, f"apply {sample.path}/{arguments} -dry-run")
+
+
+@pytest.mark.parametrize("file", ["written.hcl", "exported.hcl", "exported.json"])
+@pytest.mark.parametrize("sample", MESH, ids=str)
+def test_a_mesh_file_declares_the_same_in_a_new_cluster(sample: Sample, tmp_path: Path, file: str) -> None:
+    wanted = sample.json("exported.json")
+    if file == "written.hcl":  # it leaves the other settings and policies alone
+        wanted["ca"] = {key: wanted["ca"][key] for key in ("leaf_cert_ttl", "csr_max_per_second")}
+        wanted["policy"] = {"monitoring": wanted["policy"]["monitoring"]}
+    with Cluster(tmp_path, ["n1"], settings={"acl": ACL_SETTINGS}) as cluster:
+        (node,) = cluster.start_ready()
+        wait_for("the token", lambda: node.get("/v1/acl/tokens", token=MANAGEMENT).status == 200 or None)
+
+        cli(node, f"apply {sample.path / file}")
+
+        exported = json.loads(cli(node, "export -format=json"))
+        assert has_all(exported, wanted), exported

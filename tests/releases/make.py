@@ -2,33 +2,30 @@
 
 PROGRAM is the installed ``caserver`` of that release. It writes every file, and ``facts.json`` holds its answers. All keys and
 tokens in the samples exist only for these tests. Never make the samples of a release again. The programs run with their
-clock set back to 2024, because a host cannot log in before the time of its sample. Only OpenBao keeps the real time.
-For ML-DSA, PROGRAM needs a Python with OpenSSL 3.5 or later, such as that of ``scripts/new-openssl``.
+clock set back to 2024, because a host cannot log in before the time of its sample.
+Only OpenBao keeps the real time. For ML-DSA, PROGRAM needs a Python with OpenSSL 3.5 or later,
+such as that of ``scripts/new-openssl``.
 """
 
 import json
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
-from tests.releases.samples import PARTNER, PARTNER_PORT, address_of
+from tests.releases.make_kubernetes import chart, signer
+from tests.releases.make_release import CA, Release
+from tests.releases.samples import DAYS, PARTNER, PARTNER_PORT, START, address_of
 from tests.testkit.builders import jwts
 from tests.testkit.builders.company import Company
 from tests.testkit.doubles.key_service import KeyService
 from tests.testkit.processes.cluster import (
-    ACL_SETTINGS,
     CONFIGURATION,
     MANAGEMENT,
-    Cluster,
-    dies_with_us,
     free_ports,
-    keygen,
     wait_for,
 )
 from tests.testkit.processes.workload_agent import WorkloadAgent
@@ -37,131 +34,56 @@ from tests.testkit.programs.softhsm import SoftHSM
 from tests.testkit.rigs.nodes import operator_root
 from tests.testkit.trials.fortnight.moved_clock import MovedClock
 
-CA = "/v1/connect/ca"
-START, DAYS = datetime(2020, 1, 1, tzinfo=UTC), 36500  # of the roots that tests sign with
 MADE_AT = datetime(2024, 6, 1, tzinfo=UTC)
 LASTING = {"root_cert_ttl": f"{DAYS * 24}h"}
+MESH = """\
+ca {
+  leaf_cert_ttl      = "48h"
+  csr_max_per_second = 70
+}
 
+service "db" {
+  dns_names    = ["db.example.org", "shared.example.org"]
+  ip_addresses = ["192.0.2.1"]
+  ttl          = "2h"
+  key_type     = "ec"
+  shared       = true
+}
 
-class Release(Cluster):
-    """Servers of a release, and the folder for their samples."""
+policy "monitoring" {
+  description = "Prometheus in Zürich"
+  datacenters = ["dc1"]
+  rules       = <<-EOF
+    operator = "read"
+  EOF
+}
 
-    def __init__(self, program, clock, directory, out, names, *, https=None, ca_config=None):
-        """``https`` is the port of all servers."""
-        self.program, self.clock, self.out = program, clock, out
-        self.facts: dict[str, Any] = {"secret": keygen() if len(names) > 1 else None, "leaves": {}, "tokens": {}}
-        self.flags = [f"-https-port={https}"] if https else []
-        settings = {"acl": ACL_SETTINGS} | ({"tls": {"auto": True}} if https else {})
-        addresses = [address_of(name) for name in names] if https else ()
-        connect = {"ca_config": ca_config} if ca_config else None
-        super().__init__(
-            directory, names, connect=connect, settings=settings, secret=self.facts["secret"], addresses=addresses
-        )
-        self.last = self.nodes[-1]
-        out.mkdir(parents=True)
-        if self.has("audit"):
-            audit = {"audit": {"file": str(out / "audit.log")}}
-            self.last.config_file.write_text(json.dumps(json.loads(self.last.config_file.read_text()) | audit))
+auth_method "pipeline" {
+  display_name   = "Pipeline"
+  description    = "Deploys the shop"
+  max_token_ttl  = "30m"
+  token_locality = "local"
+  config {
+    BoundIssuer             = "https://ci.example.org"
+    bound_audiences         = ["caserver"]
+    jwt_validation_pub_keys = [PUBLIC_KEY]
+    claim_mappings          = { owner_id = "owner", environment = "environment" }
+  }
+  binding_rule {
+    description = "Our repositories"
+    selector    = "value.owner == 4711"
+    bind_name   = "deploy-$${value.environment}"
+  }
+}
 
-    def command(self, node):
-        return dies_with_us([self.program, "agent", f"-config-file={node.config_file}", *self.flags, *node.extra])
-
-    def has(self, command):
-        return subprocess.run([self.program, command, "-help"], capture_output=True, check=False).returncode == 0
-
-    def run(self, *arguments):
-        subprocess.run([self.program, *arguments], check=True)
-
-    def type(self, words, *arguments):
-        """Run a command as the operator, and return its output."""
-        variables = {**os.environ, "CONSUL_HTTP_ADDR": self.last.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
-        return subprocess.check_output([self.program, *words.split(), *arguments], env=variables, text=True)
-
-    def ask(self, method, path, body=None):
-        reply = self.last.request(method, path, body, token=MANAGEMENT)
-        assert reply.status == 200, reply.text
-        return reply
-
-    def configure(self, provider, **config):
-        self.ask("PUT", CONFIGURATION, {"Provider": provider, "Config": config})
-
-    def serve(self, service):
-        """Give a service a policy, a token and a leaf."""
-        self.ask("PUT", "/v1/acl/policy", {"Name": service, "Rules": f'service "{service}" {{ policy = "write" }}'})
-        token = {"Description": f"{service} in Zürich", "Policies": [{"Name": service}]}
-        self.facts["tokens"][service] = self.ask("PUT", "/v1/acl/token", token).json()
-        self.facts["leaves"][service] = self.ask("GET", f"/v1/agent/connect/ca/leaf/{service}").json()["SerialNumber"]
-
-    def join_host(self):
-        token, file = self.directory / "join-token", self.directory / "workload.hcl"
-        token.write_text(self.ask("PUT", "/v1/acl/join-token", {"Services": ["web"]}).json()["JoinToken"])
-        file.write_text(
-            f'servers = ["{self.last.url}"]\n'
-            f'join {{ token_file = "{token}" key_file = "{self.out}/host.key" }}\n'
-            f'workload "web" {{ directory = "{self.out}/workload" }}'
-        )
-        self.run("workload", f"-config-file={file}", "-once")
-
-    def join(self, name, *options):
-        """Join a host with a join string; its ``state_dir`` is the folder ``name``."""
-        file = self.directory / f"{name}.join"
-        flags = f"-http-addr={self.last.url}", f"-token={MANAGEMENT}", f"-description={name}", f"-out={file}"
-        self.run("acl", "join-token", "create", "-service=web", *flags, *options)
-        self.run(*self._agent(name), f"-join-file={file}", "-once")
-        hosts = self.ask("GET", "/v1/acl/hosts").json()
-        return next(each["ID"] for each in hosts if each["Description"] == name and not each.get("ExpirationTime"))
-
-    def _agent(self, name):
-        return "workload", f"-state-dir={self.out / name}", "-service=web", f"-out={self.directory / name}"
-
-    @contextmanager
-    def agent(self, name, *arguments):
-        """Run the agent of a joined host, and kill it at the end. ``arguments`` replace the usual ones."""
-        with subprocess.Popen(dies_with_us([self.program, *(arguments or self._agent(name))])) as process:
-            try:
-                yield
-            finally:
-                process.kill()
-
-    def await_file(self, file, condition):
-        wait_for(f"a change of {file}", lambda: condition(json.loads((self.out / file).read_text())) or None)
-
-    def active_root(self):
-        return next(each for each in self.ask("GET", f"{CA}/roots").json()["Roots"] if each["Active"])
-
-    def own_root(self, key):
-        domain = self.ask("GET", f"{CA}/roots").json()["TrustDomain"]
-        return operator_root(key, trust_domain=domain, start=START, days=DAYS)
-
-    def csr(self):
-        return self.ask("PUT", f"{CA}/csr").json()["CSR"]
-
-    def record(self):
-        """Make the last changes, then store a backup and the answers."""
-        if self.has("workload"):
-            self.join_host()
-        deleted = self.ask("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]}).json()
-        self.ask("DELETE", f"/v1/acl/token/{deleted['AccessorID']}")
-        (self.out / "backup.snap").write_bytes(self.ask("GET", "/v1/snapshot").body)
-        self.facts |= {
-            "at": int(self.clock.now()),
-            "deleted": deleted["SecretID"],
-            "roots": self.ask("GET", f"{CA}/roots").json(),
-            "configuration": self.ask("GET", CONFIGURATION).json(),
-        }
-        (self.out / "facts.json").write_text(json.dumps(self.facts, indent=1) + "\n")
-
-    def store(self):
-        """Kill the servers, and store their directories and exports."""
-        for node in self.nodes:
-            self.kill(node)
-        for node in self.nodes:
-            shutil.copytree(node.data_dir, self.out / node.name)
-            export = ("operator", "recover", "export", f"-out={self.out / node.name}.export")
-            try:
-                self.run(*export, f"-config-file={node.config_file}")
-            except subprocess.CalledProcessError:  # 8dec811 takes only the directory
-                self.run(*export, f"-data-dir={node.data_dir}")
+jwt_issuer {
+  enabled         = true
+  url             = "https://id.example.org"
+  ttl             = "10m"
+  algorithm       = "RS256"
+  rotation_period = "240h"
+}
+"""
 
 
 def builtin(release):
@@ -462,6 +384,52 @@ def post_quantum(release: Release) -> None:
     release.store()
 
 
+def holders(release: Release) -> None:
+    """A single server whose leader finishes a revocation by itself, but the host ``failing`` blocks it.
+
+    Each other host is named after its fate. ``stranded`` has missed an earlier revocation, whose stolen host was ``readmitted``.
+    Only the records of holders know who has read the cached leaves, so the server stops in order.
+    """
+    hosts = release.facts["hosts"] = {
+        name: release.join(name, f"-host-name={name}") for name in ("stranded", "readmitted")
+    }
+    release.type("revoke -host=readmitted -skip-away -settle=0s")
+    release.type("readmit readmitted")
+    hosts |= {name: release.join(name, f"-host-name={name}") for name in ("stolen", "dismissed", "skipped", "failing")}
+    release.type(f"invite invited -ensure -service=web -out={release.directory}/invited.join")
+    for service in ("web", "api"):
+        release.serve(service)
+
+    def named(group: str) -> set[str]:
+        return {holder["Holder"] for holder in release.ask("GET", f"{CA}/holders").json()[group]["Named"]}
+
+    shutil.rmtree(release.directory / "failing")  # new files make the agent run its command
+    with release.agent("failing", *release._agent("failing"), "-exec=false"):
+        wait_for("the failure", lambda: release.ask("GET", f"{CA}/holders").json()["Failing"] or None, poll=1)
+    wait_for("the absence", lambda: {"host failing", "host dismissed"} <= named("Away") or None, poll=1)
+    release.type("holders dismiss dismissed")
+    release.ask("PUT", f"{CA}/revoke?host=stolen&finish&skip-away&settle=2s")
+    for name in hosts:
+        shutil.rmtree(release.out / name)
+    release.facts["revocation"] = release.ask("PUT", f"{CA}/revoke?plan").json()
+    release.record(joins_host=False)
+    release.stop(release.last)
+    release.store()
+
+
+def mesh(release: Release) -> None:
+    """A single server that ``apply`` has brought to ``written.hcl``. ``exported.hcl`` and ``exported.json`` are its exports."""
+    written = release.out / "written.hcl"
+    written.write_text(MESH.replace("PUBLIC_KEY", json.dumps(jwts.public_pem())))
+    for service in ("web", "api"):
+        release.serve(service)
+    release.type(f"apply {written}")
+    (release.out / "exported.hcl").write_text(release.type("export"))
+    (release.out / "exported.json").write_text(release.type("export -format=json"))
+    release.record()
+    release.store()
+
+
 def main(program, commit):
     three, (port,) = ("n1", "n2", "n3"), free_ports(1)
     names = dict.fromkeys(("leaf_dns_names", "leaf_common_name"), "{service}.mesh")
@@ -474,12 +442,18 @@ def main(program, commit):
         (machines, ("n1",), {"https": port, "ca_config": LASTING}),
         (withdrawn, ("n1",), {"https": port, "ca_config": LASTING}),
         (post_quantum, ("n1",), {"https": port, "ca_config": LASTING}),
+        (holders, ("n1",), {"https": port, "ca_config": LASTING}),
+        (mesh, ("n1",), {"ca_config": LASTING}),
+        (signer, ("n1",), {"ca_config": LASTING}),
     )
+    folder = Path(__file__).resolve().parent / commit
+    if not (folder / "chart").exists():
+        chart(commit, folder / "chart")
     with tempfile.TemporaryDirectory() as scratch:
         clock = MovedClock(Path(scratch))
         os.environ.update(clock.wall)
         for story, servers, options in stories:
-            out = Path(__file__).resolve().parent / commit / story.__name__
+            out = folder / story.__name__
             clock.advance(-clock.ahead if story is vault else int(MADE_AT.timestamp() - clock.now()))
             if not out.exists():
                 with Release(program, clock, Path(scratch, story.__name__), out, servers, **options) as release:

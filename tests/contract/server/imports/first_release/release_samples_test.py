@@ -6,13 +6,19 @@ import ssl
 from collections.abc import Callable
 from pathlib import Path
 
+import msgspec
 import pytest
 from cryptography import x509
 
 from caserver.cli import main
 from caserver.client.host_keys import read_key
+from caserver.client.model.answer import fingerprint
+from caserver.client.model.trust import Trust
 from caserver.client.state_file import read_state
 from caserver.common.text.fields import Secret
+from caserver.host.signer.published import ANNOTATION
+from caserver.host.signer.tls_secrets import content
+from caserver.host.signer.tls_secrets.objects import SecretObject
 from caserver.host.workload.files import is_applied, is_unchanged, read_files, read_foreign, roots_change
 from caserver.host.workload.given import given_files, read_given
 from caserver.host.workload.settings import Workload
@@ -26,9 +32,10 @@ from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.keys.seals import CASeals, JWTSeals
 from caserver.server.keys.token_key import TokenKey
+from caserver.server.node.record_file import RecordFile
 from caserver.server.node.snapshot_checks import verify
 from caserver.server.raft.storage.recovery import export
-from caserver.server.state.machine.codec import decode_state
+from caserver.server.state.machine.codec import decode_state, encode_state
 from caserver.server.state.machine.ledger import leaves
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.acl import ACLMode, Grant
@@ -39,10 +46,12 @@ from tests.releases.samples import (
     BUILTIN,
     DEVICE,
     FEDERATED,
+    HOLDERS,
     MACHINES,
     POST_QUANTUM,
     REMOVALS,
     SAMPLES,
+    SIGNER,
     VAULT,
     WITHDRAWN,
     Sample,
@@ -54,7 +63,7 @@ from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import ROOT_TOKEN
 
 DENY = ACLSettings(enabled=True, default_allow=False)
-VERSIONS = {"f4e6f40e": "0.3.0", "5eabc7d1": "0.4.0"}
+VERSIONS = {"f4e6f40e": "0.3.0", "5eabc7d1": "0.4.0", "badd11bf": "0.5.0"}
 
 Read = Callable[[Sample], CAState]
 
@@ -254,6 +263,8 @@ class TestMachines:
             name: sample.facts["hosts"][name] for name in ("host", "silent", "left")
         }
         assert [name for name, host in machines.items() if host.kept_until] == ["left"]
+        if read(sample).level >= 5:
+            assert [name for name, host in machines.items() if host.ephemeral_until] == ["left"]
         assert (login.subject_claim, login.subject) == ("machine", "honest")
 
     def test_bars_and_the_times_of_edits_stay(self, sample: Sample, read: Read) -> None:
@@ -319,6 +330,81 @@ def test_the_state_file_of_a_host_keeps_its_mldsa_leaf(sample: Sample, tmp_path:
     saved = read_state(Path(shutil.copy(sample.path / "host/state", tmp_path)))
 
     assert key_of(saved.leaves["web"].chain_pem) == ("mldsa", 65)
+
+
+@pytest.mark.parametrize("sample", HOLDERS, ids=str)
+@from_each_file
+class TestHolders:
+    def test_the_revocation_keeps_its_orders(self, sample: Sample, read: Read) -> None:
+        revocation = read(sample).revocation
+        course = revocation.course
+
+        assert [stolen.id for stolen in revocation.stolen] == [sample.facts["hosts"]["stolen"]]
+        assert list(revocation.root_ids) == sample.facts["revocation"]["RootIDs"]
+        assert (course.is_held, course.settle, course.ended_index, len(course.skipped)) == (False, 2, 0, 4)
+
+    def test_dismissed_failing_and_stranded_holders_stay(self, sample: Sample, read: Read) -> None:
+        state, hosts = read(sample), sample.facts["hosts"]
+        (dismissal,), (failure,), (stranded,) = state.dismissed.values(), state.failures.values(), state.stranded
+
+        assert dismissal.at < sample.facts["at"] + 1 < dismissal.until
+        assert (failure.obstacle, hosts["failing"] in failure.holder) == ("CommandFailed", True)
+        assert (stranded.service, hosts["stranded"] in stranded.holder) == ("web", True)
+
+    def test_bars_of_names_and_a_repeatable_invitation_stay(self, sample: Sample, read: Read) -> None:
+        state = read(sample)
+        (invited,) = state.acl.hosts_named("invited")
+
+        assert {name: (bar.host_id, bar.readmitted_at is None) for name, bar in state.removals.name_bars.items()} == {
+            name: (sample.facts["hosts"][name], name == "stolen") for name in ("stolen", "readmitted")
+        }
+        assert invited.expires_at > sample.facts["at"]
+
+
+@samples_with("n1/holders.log")
+def test_the_records_of_holders_lose_no_member(sample: Sample) -> None:
+    pages = RecordFile(sample.disk("n1"), StorageKeys(sample.keyring)).read()
+    stored = sample.files("n1")["holders.log"]
+
+    assert len(pages) == stored.count(b'"process":') > 0
+    assert [page for page in pages if msgspec.json.encode(page) not in stored] == []
+
+
+@samples_with("n1/holders.log")
+def test_the_state_loses_no_member(sample: Sample) -> None:
+    stored = any_export(sample.export(sample.names[-1]), OfflineKeys(sample.keyring), DENY).snapshot.state
+
+    assert b"".join(encode_state(decode_state(stored))) == stored
+
+
+@pytest.mark.parametrize("sample", SIGNER, ids=str)
+def test_a_secret_keeps_its_mark_its_identity_and_the_former_ones(sample: Sample) -> None:
+    roots = {root["Active"]: root["RootCert"] for root in sample.facts["roots"]["Roots"]}
+    for (title, block), document in zip(sample.facts["blocks"].items(), sample.json("secrets.json"), strict=True):
+        stored = msgspec.json.decode(json.dumps(document), type=SecretObject)
+
+        mark = content.mark_of(stored, "caserver")
+        given, former = content.read_identity(stored.data, block["service"]), content.read_former(stored.data)
+
+        assert mark.secret == title
+        assert (
+            json.loads(msgspec.json.encode(mark)).items() >= json.loads(stored.metadata.annotations[ANNOTATION]).items()
+        )
+        assert content.files_of(given).items() <= stored.data.items()
+        assert verifies(given.leaf.chain_pem, {roots[True]})
+        assert len(former) == len(json.loads(stored.data.get("former.json", "[]")))
+        assert any(verifies(earlier.leaf.chain_pem, {roots[False]}) for earlier in former) == ("check" in block)
+
+
+@pytest.mark.parametrize("sample", SIGNER, ids=str)
+def test_the_lease_keeps_the_roots_and_the_withdrawal(sample: Sample) -> None:
+    def name_of(root: dict[str, str]) -> str:
+        return fingerprint(ssl.PEM_cert_to_DER_cert(root["RootCert"]))
+
+    trust = msgspec.json.decode(sample.json("lease.json")["metadata"]["annotations"][ANNOTATION], type=Trust)
+
+    assert trust.roots == set(map(name_of, sample.facts["roots"]["Roots"]))
+    assert name_of(sample.facts["first"]).startswith(trust.withdrawn)
 
 
 @samples_with("backup.snap")
