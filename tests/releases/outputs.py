@@ -28,6 +28,7 @@ _GROWING = (".Checks", ".Warnings")  # lists that may get further items
 _NAMING = re.compile(
     r"(Name|Holder|Stolen|Issuer|Rules|Description|PEM|Certs?|CSR)(\[])?$"
 )  # with spaces, but no prose
+_REWORDED = "# The intended differences from these recordings. Only sentences for people may stand here: no exit code and no JSON member.\n"
 
 Outputs = dict[str, Output]  # by scene and command
 
@@ -111,6 +112,7 @@ def main(program: str, commit: str) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for form, outputs in play_forms(Path(program).absolute()).items():
         (folder / f"{form}.json").write_text(json.dumps(outputs, indent=1) + "\n")
+    (folder / "reworded.txt").write_text(_REWORDED)
 
 
 if __name__ == "__main__":

@@ -31,7 +31,7 @@ _PLACEHOLDERS = (
     (r"(?m)^Waiting (for|up to) .+\n", ""),
 )
 _VARYING = re.compile(
-    r"Index|(Level|\.level|\.level_max|\.port|\.Port|\.SerialNumber|\.Size|\.ChainBytes|\.Label)$"
+    r"Index|(Level|\.level|\.level_max|\.port|\.Port|\.SerialNumber|\.Size|\.ChainBytes|\.Label|\.Checksum)$"
 )  # paths of members
 
 
@@ -55,6 +55,8 @@ def normal_json(value: Any, names: Mapping[str, str], path: str = "") -> Any:
     if isinstance(value, dict):
         return {normal_text(key, names): normal_json(inner, names, f"{path}.{key}") for key, inner in value.items()}
     if isinstance(value, list):
+        if path.endswith(".Waits"):  # the speed of the machine decides which timers still run
+            return []
         return [normal_json(item, names, path) for item in value]
     if _VARYING.search(path):
         return type(value)()

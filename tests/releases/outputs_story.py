@@ -121,10 +121,33 @@ def backups(shell: Shell) -> None:
     shell.type("backup ca.snap", "backup inspect ca.snap", "restore -dry-run ca.snap", "restore ca.snap")
 
 
+def holders(shell: Shell) -> None:
+    """A host whose reload command fails blocks a revocation, which stays on hold, so this scene must be the last one."""
+    shell.type("holders", "holders -wait", "holders dismiss nobody", "holders dismiss -vanished", "revoke -hold")
+    with _agent(shell, "shop-1", "shop"):
+        wait_for("the report", lambda: shell.confirmed() == 1 or None)
+        shell.type("holders", "holders dismiss shop-1", "revoke -service=shop -skip-away -dry-run")
+        Path("shop-1/broken").touch()
+        shell.type("revoke -service=shop -settle=0s", "revoke -hold", "holders")
+    shell.type("hosts delete shop-1")
+    shell.type("invite shop-1 -ensure -service=shop", "barred", "readmit shop-1", "invite shop-1 -ensure -service=shop")
+
+
+def mesh_file(shell: Shell) -> None:
+    service = 'service "mail" { dns_names = ["mail.example"] }'
+    Path("mesh.hcl").write_text(service + '\npolicy "look" { rules = "operator = \\"read\\"" }')
+    shell.type("validate mesh.hcl", "apply -dry-run mesh.hcl", "apply mesh.hcl", "apply -dry-run mesh.hcl", "export")
+    Path("mesh.hcl").write_text(service.replace("mail.example", "post.example") + "\npolicy {}")
+    shell.type("apply -prune mesh.hcl", "apply missing.hcl")
+
+
 def stopped_server(shell: Shell) -> None:
     shell.cluster.stop(shell.node)
     shell.type(*_MAIN, f"recover export -config-file={shell.node.config_file.name} -out=n1.export")
 
 
 # Each part has a server of its own, because a revocation with a partner takes 30 seconds.
-PARTS = ((partners,), (new_cluster, mistakes, access, machines, hosts, rotation, leaves, backups, stopped_server))
+PARTS = (
+    (partners, mesh_file, holders),
+    (new_cluster, mistakes, access, machines, hosts, rotation, leaves, backups, stopped_server),
+)
