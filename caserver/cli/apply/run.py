@@ -58,7 +58,7 @@ class _Run:
         self._is_dry = parsed.switch(DRY_RUN.name)
         self._plan: Plan | None = None
         self._written = 0  # writes that the cluster has acknowledged
-        self._is_in_doubt = False  # the next write may have taken effect
+        self._is_in_doubt = False  # the last write that was sent may have taken effect
 
     def apply(self) -> int:
         """Return the exit code; CommandFailed."""
@@ -123,7 +123,6 @@ class _Run:
                 raise CommandFailed(
                     f"Stopped at {write.change.title}: {exc.message}\n{self.progress()} {_AGAIN}"
                 ) from exc
-            self._is_in_doubt = False
             self._written += 1
             for text in (text for text in warnings if text not in plan.warnings):
                 plan.warnings.append(text)

@@ -399,6 +399,16 @@ async def test_a_denied_service_is_foreseen(fleet):
     assert await blockers(fleet) == [("host db-1", "Denied")]
 
 
+async def test_a_skipped_holder_does_not_block_although_its_service_is_denied(fleet):
+    await fleet.stop(fleet.holders[1])
+    read(await put(fleet.world, "/v1/connect/ca/deny?service=db"))
+
+    report = await fleet.finish("skip-away", host="shop-1")
+
+    assert (names(report["Blockers"]), report["Skipped"]["Total"]) == ([], 1)
+    assert await fleet.run_for(100) is not None
+
+
 @pytest.mark.slow
 async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
     record_leaves(fleet.world, "web")

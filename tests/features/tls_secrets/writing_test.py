@@ -115,6 +115,26 @@ def test_an_edit_of_its_keys_is_undone_and_additions_stay():
     play(unwatched(story))
 
 
+def test_a_secret_that_is_restored_while_the_signer_waits_for_its_turn_gets_no_write():
+    def story(world):
+        world.begin(SECRETS, [])
+        before = files(world)
+        refusals = world.kubernetes.keeper.link.refusals
+        refusals |= {"/leases/": 500, "PATCH .*/secrets/": 500}  # a write would be logged
+
+        world.api.patch(key_of(WEB), {"data": {"ca.crt": ""}})
+        world.wait(1)
+        world.api.patch(key_of(WEB), {"data": before})
+        world.wait(1)
+        renewals = world.api.writes[LEASE]
+        del refusals["/leases/"]
+        world.until(lambda: world.api.writes[LEASE] > renewals + 1, 20)
+
+        assert logged(world, "write the Secret") == []
+
+    play(unwatched(story))
+
+
 @pytest.mark.parametrize("key", ["tls.crt", "tls.key", "ca.crt", "former.json"])
 def test_a_new_signer_repairs_a_damaged_secret(key):
     def story(world):
