@@ -34,8 +34,11 @@ class Backoff:
 class RetryTimer:
     """A backoff for a loop that does other work during the pause."""
 
-    def __init__(self, clock: Clock, first: float, longest: float) -> None:
+    def __init__(self, clock: Clock, first: float, longest: float, *, grace: float = 0.0) -> None:
+        """A failure becomes the ``error`` only if the attempts have failed for ``grace`` seconds."""
         self._clock = clock
+        self._grace = grace
+        self._failing_since = inf
         self._backoff = Backoff(first, longest)
         self._until = -inf
         self.error = ""  # of the latest attempt; empty if it succeeded
@@ -47,9 +50,12 @@ class RetryTimer:
 
     def failed(self, error: str) -> None:
         """Begin the next pause."""
-        self.error, self._until = error, self._clock.monotonic() + self._backoff.next()
+        now = self._clock.monotonic()
+        self._failing_since = min(self._failing_since, now)
+        self._until = now + self._backoff.next()
+        self.error = error if now >= self._failing_since + self._grace else ""
 
     def reset(self) -> None:
         """Forget all failures."""
-        self.error, self._until = "", -inf
+        self.error, self._until, self._failing_since = "", -inf, inf
         self._backoff.reset()

@@ -134,7 +134,7 @@ READY_CODES = {
         "check the clocks of the servers; then run the command in the reason",
     ),
     "IntermediateExpiring": Code(
-        "The leader has failed to renew the intermediate certificate.",
+        "The leader has failed for 30 seconds to renew the intermediate certificate.",
         "follow the reason; the leader tries again",
     ),
     "RotationFailed": Code(
@@ -142,7 +142,7 @@ READY_CODES = {
         "follow the reason; the leader tries again",
     ),
     "CleanupOwed": Code(
-        "The leader has failed to remove caserver's keys or issuers from a former provider. See "
+        "The leader has failed for 30 seconds to remove caserver's keys or issuers from a former provider. See "
         "[cleanups](health.md#cleanups).",
         "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
     ),

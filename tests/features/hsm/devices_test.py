@@ -4,6 +4,8 @@ import hashlib
 import os
 import pwd
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 import pytest_asyncio
@@ -45,6 +47,22 @@ async def test_a_key_is_made_protected_used_and_destroyed(hsm, module):
 
     assert hsm.protections() == [(NAME.label, ["sensitive", "always sensitive", "never extractable", "local"])]
     assert "Usage:      sign\n" in hsm.tool("--list-objects", "--type", "privkey")
+    assert await device.destroy(NAME)
+    assert (hsm.labels(), hsm.labels("pubkey")) == ([], [])
+
+
+@pytest.mark.parametrize("hsm", ["tpm2"], indirect=True)
+@pytest.mark.parametrize("lock", ["DEFERRED", "EXCLUSIVE"])
+async def test_a_key_never_counts_as_gone_while_another_program_locks_the_token(hsm, module, lock):
+    device = Device(module)
+    await made(device)
+
+    with closing(sqlite3.connect(hsm.tokens / "tpm2_pkcs11.sqlite3")) as database:
+        database.execute(f"BEGIN {lock}")
+        database.execute("SELECT * FROM tobjects").fetchall()
+        with pytest.raises(ProviderUnavailable):
+            await device.destroy(NAME)
+
     assert await device.destroy(NAME)
     assert (hsm.labels(), hsm.labels("pubkey")) == ([], [])
 

@@ -27,7 +27,7 @@ from caserver.server.operations.ca import (
 from caserver.server.providers.pkcs11.jobs import Create
 from caserver.server.replication.key_change import KeyHistory
 from caserver.server.state.machine.codec import encode_state
-from caserver.server.state.machine.device_keys import keys_in_use, with_released_keys
+from caserver.server.state.machine.device_keys import DESTROY_AFTER, keys_in_use, with_released_keys
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.acl import ACLMode
 from caserver.server.state.stored.commands import ACLInitialize
@@ -163,6 +163,21 @@ async def test_a_cleanup_waits_for_the_device(lab):
     assert "unplugged" in dict(lab.node.authority.degraded)["CleanupOwed"]
     lab.module.problem = ""
     assert await lab.keys_after(700) == {lab.label}
+
+
+async def test_a_token_that_is_busy_for_a_moment_delays_a_cleanup_by_seconds_and_is_no_problem(lab):
+    first = active(lab.node)
+    await lab.keys_after()
+    await lab.node.change(RotateRoot())
+    await lab.node.change(WithdrawRoot(root_id=first.id))
+    lab.module.problem = "database is locked"
+
+    assert len(await lab.keys_after(DESTROY_AFTER + 5)) == 2
+    (pending,) = (await lab.node.execute(Caller(), ReadCleanups())).cleanups
+    assert ("CleanupOwed" in dict(lab.node.authority.degraded), pending.reason) == (False, "")
+
+    lab.module.problem = ""
+    assert await lab.keys_after(10) == {lab.label}
 
 
 async def test_a_renewal_destroys_the_former_key_unless_it_is_signed_again(lab, company):

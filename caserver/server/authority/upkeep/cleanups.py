@@ -2,6 +2,7 @@
 
 Rotations, renewals and aborted changes add a pending cleanup to the state. The leader retries it until it succeeds. A
 provider may be gone for good, and only an operator knows that: operators can list the cleanups and abandon one.
+A failure is shown only if it lasts: Vault may fail over, and tpm2-pkcs11 refuses a call while another program uses its database.
 
 Two kinds of cleanup are held back. Inherited objects stay for the operator, and a key in a device waits for the backups.
 """
@@ -20,6 +21,7 @@ from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.problems import Detailed
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
+from caserver.health.codes import GRACE
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
@@ -36,7 +38,7 @@ from caserver.server.state.stored.model import CAState, PendingCleanup
 from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.lifecycle import IDLE
 
-RETRY_MIN, RETRY_MAX = 60.0, 600.0  # seconds between two attempts
+RETRY_MIN, RETRY_MAX = 10.0, 600.0  # seconds between two attempts; the third one comes at the end of ``GRACE``
 TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait
 ASK_AGAIN = 5.0  # seconds, while a key waits for the backups
 
@@ -137,8 +139,8 @@ class Cleanups:
         try:
             await self._tasks.at_provider(self._remove(state, cleanup))
         except (CaserverError, Corrupt) as exc:
-            backoff = self._backoffs.setdefault(cleanup.id, RetryTimer(self._clock, RETRY_MIN, RETRY_MAX))
-            backoff.failed(str(exc))
+            backoff = RetryTimer(self._clock, RETRY_MIN, RETRY_MAX, grace=GRACE)
+            self._backoffs.setdefault(cleanup.id, backoff).failed(str(exc))
             _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
             return False
         self._backoffs.pop(cleanup.id, None)

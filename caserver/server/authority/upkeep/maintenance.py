@@ -18,6 +18,7 @@ from caserver.common.backoff import Backoff, RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, Corrupt
+from caserver.health.codes import GRACE
 from caserver.pki.certificates import describe
 from caserver.server.authority.access.future_tokens import FutureTokens
 from caserver.server.authority.ca_keys import CAKeys
@@ -48,7 +49,7 @@ from caserver.server.state.views.lineage import lineage
 
 CHECK_AGAIN = 5.0  # seconds, while a change in progress, the clock or the keys of other servers prevent a step
 PAUSE_MIN = 1.0  # seconds
-RENEW_RETRY_MIN, RENEW_RETRY_MAX = 30.0, 600.0  # seconds after a failed renewal
+RENEW_RETRY_MIN, RENEW_RETRY_MAX = 10.0, 600.0  # seconds after a failed renewal, which may have met a failover
 ROTATE_RETRY_MIN, ROTATE_RETRY_MAX = 60.0, 3600.0  # seconds after a failed rotation, which leaves entries in the log
 RESEAL_RETRY = 60.0  # seconds after a failed resealing
 BACKOFF_MIN, BACKOFF_MAX = 2.0, 60.0  # seconds after any other failure
@@ -120,7 +121,7 @@ class Maintenance:
         self._guard = guard
         self._clock = clock
         self._future_tokens = FutureTokens(log, clock)
-        self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX)
+        self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX, grace=GRACE)
         self._rotating = RetryTimer(clock, ROTATE_RETRY_MIN, ROTATE_RETRY_MAX)
         self._reseal_again = RetryTimer(clock, RESEAL_RETRY, RESEAL_RETRY)
 
@@ -247,7 +248,7 @@ class Maintenance:
         backoff: RetryTimer,
         fate: Callable[[], str],
     ) -> bool:
-        """Replace a certificate if ``at`` has come. A failure is shown as a problem until an attempt succeeds."""
+        """Replace a certificate if ``at`` has come. A lasting failure is shown as a problem until an attempt succeeds."""
         if at is None or epoch_seconds(self._clock) < at:
             backoff.reset()
             return False
@@ -256,8 +257,8 @@ class Maintenance:
         try:
             return await self._rotation.replace_certificate(request)
         except (CaserverError, Corrupt) as exc:
-            backoff.failed(f"{fate()}: {exc}")
-            _log.warning("a certificate could not be replaced, it will be retried", error=backoff.error)
+            backoff.failed(error := f"{fate()}: {exc}")
+            _log.warning("a certificate could not be replaced, it will be retried", error=error)
             return False
 
     def _renewal_at(self, state: CAState) -> int | None:

@@ -61,7 +61,7 @@ async def test_a_cleanup_is_retried_also_by_a_later_leader() -> None:
         node.control.failures["cleanup"] = ProviderUnavailable("asleep")
         await node.clock.advance(200)
         assert pending(node) == 1
-        assert node.control.calls.count("cleanup") == 3
+        assert node.control.calls.count("cleanup") == 5  # after 0, 10, 30, 70 and 150 seconds
         assert await node.sign("web")
         second = build_node(node.log.elsewhere("n2"), clock=node.clock, seed=2)
         async with running(second):
