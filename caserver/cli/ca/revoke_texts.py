@@ -32,6 +32,7 @@ _CUT_OFF = (
 )
 _RESTART = (
     "for {}, no check has seen that the program dropped the old root.\n"
+    "         A reload can end before the program has loaded anything, so it may still accept the stolen leaves.\n"
     "         To be sure, restart such programs. See: caserver help stolen-host"
 )
 _SESSIONS = (
@@ -121,8 +122,8 @@ class RevocationPrinter:
         for note in postponed:
             if note.code is not NoteCode.ROOTS_READ_AT_START or _may_have_old_roots(report):
                 yield warning(self.warning(note))
-        if report.get("Unchecked") and not report["RootIDs"] and "Unverified" not in report:
-            yield warning(_RESTART.format(counted(report["Unchecked"], "holder")))
+        if (unverified := _unverified(report)) and not report["RootIDs"]:
+            yield warning(_RESTART.format(counted(unverified, "holder")))
         if len(notes) > len(postponed):
             yield "The earlier warnings above apply, too."
 
@@ -201,9 +202,13 @@ def _without_id(stolen: Note) -> str:
 def _colour(report: RevocationStatus) -> Colour:
     if report["RootIDs"]:
         return Colour.BAD
-    if report["Behind"] or report["Unknown"] or report["ValidUntil"] or report.get("IsRepetition"):
-        return Colour.WARNING
-    return Colour.GOOD
+    has_doubts = report["Behind"] or report["Unknown"] or report["ValidUntil"] or _unverified(report)
+    return Colour.WARNING if has_doubts or report.get("IsRepetition") else Colour.GOOD
+
+
+def _unverified(report: RevocationStatus) -> int:
+    """Count the holders in whose programs nobody has seen that the old roots are gone."""
+    return report["Unverified"]["Total"] if "Unverified" in report else report.get("Unchecked", 0)
 
 
 def _may_have_old_roots(report: RevocationStatus) -> bool:

@@ -160,6 +160,16 @@ def test_the_result_claims_only_what_was_verified(server, capsys, left, named):
     assert ("Services refuse the stolen leaves." in shown) == ("Gone" in left)
 
 
+@pytest.mark.parametrize("unverified", [[], [holder("plain", "Delivered")]], ids=["verified", "only delivered"])
+def test_the_result_warns_that_a_program_without_a_check_may_still_accept_the_thief(server, capsys, unverified):
+    server.answers(json.dumps(DONE | {"Unverified": group(*unverified)}))
+
+    assert revoke(server, "-continue") == 0
+
+    shown = capsys.readouterr().out
+    assert ("for 1 holder, no check" in shown, "still accept the stolen leaves" in shown) == (bool(unverified),) * 2
+
+
 def test_the_leader_learns_that_the_operator_was_asked_for_the_last_file():
     partner = holder("eu", "PartnerFile")
     waiting = OPEN | {"Step": "withdraw", "Undelivered": ["eu"], "Behind": [partner], "HoldersBehind": 1}
