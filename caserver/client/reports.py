@@ -2,7 +2,8 @@
 
 The owner says what its programs use, and the feed what it has from the servers. A report has only the services that have
 changed. It waits for a change that is under way, so that each step of a rotation costs one request. A failure never waits.
-The first report to each server process, and for each caller, lists all services.
+The first report to each server process, and for each caller, lists all services. After a start or a reload, a service
+is reported only when its leaf has been compared with its grant; the playbook takes that report as evidence.
 
 The servers tell workload agents apart by their machine and the path of their state file. That path must change with a
 reload: after a restart with another path, a revocation waits for an agent that no longer exists.
@@ -349,6 +350,7 @@ def _supplies(
     memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str], forbidden: Collection[str]
 ) -> dict[str, _Supply]:
     found, time = {}, memory.clock.at(now)
+    may_be_due = memory.grants is None and memory.lacks_grants and not failing  # a new feed is about to ask for them
     for name, service in memory.services.items():
         held = service.newest
         if name in forbidden and (held is None or held.issued.not_after <= time):
@@ -361,7 +363,7 @@ def _supplies(
             obstacle = Obstacle.WRONG_CLOCK
         left = memory.due[name] - now.monotonic
         is_moving = left <= roots.window and is_outdated(held, roots.signing)
-        found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON, is_moving)
+        found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON or may_be_due, is_moving)
     return found
 
 

@@ -133,8 +133,7 @@
   gather_facts: false # a revoked host may be off, or obey a thief: nothing contacts a host before the leader has accepted its name
   vars:
     <<: *shared
-    report_seconds: 4 # for an agent to get a new leaf, reload its program, and report a failure
-    report_retries: 15 # further questions about a host that has a problem, 4 s apart
+    report_retries: 15 # further questions about a host that has not reported yet, or has a problem; 4 s apart
     answer: "{{ invitation.stdout | default('{}', true) | from_json }}"
   tasks:
     - *refuse_check_mode
@@ -245,23 +244,22 @@
         argv: [systemctl, reload, caserver-workload]
       changed_when: false
 
-    - name: Give the agents time to report a failed reload
-      ansible.builtin.wait_for:
-        timeout: "{{ report_seconds }}"
-      delegate_to: localhost
-      run_once: true
-
-    # An agent that runs proves nothing: its program may fail to reload, or refuse the new files.
+    # An agent that runs proves nothing: its program may fail to reload, or refuse the new files. Nor does an earlier report.
+    # The agent reports a service again when its program has the leaf with the present names, or when that has failed.
     - name: Ask the servers about the host
       vars:
         host: "{{ verdict.stdout | default('{}', true) | from_json }}"
+        before: "{{ listing.stdout | from_json | selectattr('ID', 'eq', answer.Host.ID) | first | default({}) }}"
+        reports: "{{ host.SettledAt | default({}) | dict2items | selectattr('key', 'in', caserver_services) | list }}"
+        earlier: "{{ reports | select('in', before.SettledAt | default({}) | dict2items) | list }}"
+        awaited: "{{ (earlier + reports | rejectattr('value') | list) | map(attribute='key') | list }}"
       block:
         - name: Wait until each service has reported its files
           ansible.builtin.command:
             argv: "{{ as_admin + ['hosts', 'read', '-id=' ~ answer.Host.ID, '-format=json'] }}"
           register: verdict
           until: >-
-            host.Presence | default('') == 'connected' and 'Problems' not in host
+            host.Presence | default('') == 'connected' and 'Problems' not in host and awaited | length == 0
             and caserver_services | list is subset(host.Confirmed | default([]) + host.Written | default([]))
           retries: "{{ report_retries }}"
           delay: 4
@@ -271,10 +269,11 @@
       rescue:
         - name: Report the problems of the host
           ansible.builtin.fail:
-            msg: "{{ problems + [verdict.stderr or 'For details, run: caserver hosts read ' ~ inventory_hostname] }}"
+            msg: "{{ problems + late + [verdict.stderr or 'For details, run: caserver hosts read ' ~ inventory_hostname] }}"
           vars:
             found: "{{ host.Problems | default([]) }}"
             problems: "{{ found | map(attribute='Service') | zip(found | map(attribute='Problem')) | map('join', ': ') | list }}"
+            late: "{{ awaited | map('regex_replace', '$', ': its agent has not reported that the program is loaded') | list }}"
 
 - name: Check the cluster
   hosts: caserver_servers:caserver_hosts

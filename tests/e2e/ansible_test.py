@@ -147,10 +147,10 @@ def program_that_cannot_reload(reader: Reader, playbook: Typed) -> None:
     site["web"].run("echo broken > /etc/nginx/conf.d/broken.conf")
     site["admin"].run("sed -i 's/www.example.org/shop.example.org/' mesh.hcl")
 
-    code, printed = reader.attempt("admin", f"{playbook} --limit ca1,web-1 -e report_seconds=25 -e report_retries=1")
+    code, printed = reader.attempt("admin", f"{playbook} --limit ca1,web-1")
 
     assert code != 0
-    assert re.search(r'(?s)"web: .*caserver hosts read web-1', printed), printed
+    assert re.search(r'(?s)"web: its command exec .*caserver hosts read web-1', printed), printed
 
 
 def rebuilt_machines(reader: Reader, playbook: Typed) -> None:

@@ -62,6 +62,7 @@ class HostAnswer(TypedDict):
     Unverified: NotRequired[list[str]]
     Confirmed: NotRequired[list[str]]
     Written: NotRequired[list[str]]
+    SettledAt: NotRequired[dict[str, str | None]]
 
 
 class HostChange(TypedDict):

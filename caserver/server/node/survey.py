@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 from math import inf
+from operator import attrgetter
 
 import structlog
 from msgspec import Struct
@@ -21,6 +22,7 @@ from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.long_work import Steps, in_turns
 from caserver.common.pod_times import PROJECTION
+from caserver.pki.effect_report import Obstacle
 from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.census import AT_ONCE, Census
 from caserver.server.holders.deleted import lacks_service
@@ -234,6 +236,11 @@ class Surveyor:
             return {}
         goal, now = self._kept.count.goal, epoch_seconds(self._clock)
         return {service: are_confirmed(each) for service, each in by_service.items() if _has_goal(each, goal, now)}
+
+    def settled_at(self, host_id: str) -> dict[str, float | None]:
+        """Return the time of the latest report on each service of a host; None while it says that a program is loading."""
+        reports = sorted(self._reports.get(host_id, {}).values(), key=attrgetter("at"))
+        return {each.service: None if each.obstacle == Obstacle.LOADING else each.at for each in reports}
 
     def unverified(self, host_id: str) -> set[str]:
         """Return the services of a host in whose programs nobody has seen the roots; as recent as ``in_effect``."""

@@ -114,6 +114,25 @@ async def test_a_host_counts_as_confirmed_only_with_the_present_roots_and_no_pro
     assert await fine() == {"web-1": "Confirmed"}
 
 
+async def test_a_host_shows_when_each_service_has_last_reported_that_nothing_is_loading(fleet):
+    async def settled_at():
+        (host,) = read(await get(fleet.world, "/v1/acl/hosts"))
+        return host["SettledAt"]["web"]
+
+    web = await fleet.agent("web-1")
+    first = await settled_at()
+    await fleet.world.clock.advance(10)
+    assert await settled_at() == first
+
+    await web.report(Obstacle="Loading")
+    assert await settled_at() is None
+
+    await web.report()
+    second = await settled_at()
+    await web.report()  # within the same second
+    assert len({None, first, second, await settled_at()}) == 4
+
+
 async def test_the_host_list_shows_no_other_holder(fleet, run):
     await fleet.agent("web-1")
     await fleet.reporting(await fleet.token(), obstacle="CommandFailed")

@@ -20,7 +20,7 @@ from caserver.client.reports import OwnReporter, Reporter
 from caserver.client.runtime import Runtime
 from caserver.client.servers import Servers, TokenFile
 from caserver.pki.effect_report import HEADER, REPEAT_AFTER, SERVICES_MAX, Obstacle
-from tests.testkit.doubles.fake_ca import REPORT, ROOTS, SIGN, FakeCA, Refusal, serving
+from tests.testkit.doubles.fake_ca import GRANTS, REPORT, ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.processes.cluster import wait_for
 
@@ -36,11 +36,13 @@ def ca():
 
 
 @contextmanager
-def feeding(ca, *services, reporter=OwnReporter, holder="", **options):
+def feeding(ca, *services, reporter=OwnReporter, holder="", start_with=None, **options):
     with serving(ca) as address:
         servers = Servers([address], **options)
         reporting = reporter(servers)
-        with closing(Feed(servers, services or ["web"], reporter=reporting, holder=holder)) as feed:
+        with closing(
+            Feed(servers, services or ["web"], reporter=reporting, holder=holder, start_with=start_with)
+        ) as feed:
             yield feed, reporting
 
 
@@ -221,6 +223,37 @@ def test_a_state_that_returns_is_sent_again_after_a_failed_report(ca):
         ca.reports.clear()
         del ca.refusals[REPORT]
         ca.reported(obstacle=Obstacle.WRITE_FAILED)
+
+
+def test_the_first_report_after_a_start_has_the_leaf_with_the_present_grant(ca):
+    with feeding(ca) as (feed, _):
+        ca.reported()
+    ca.change_grant("web")
+    ca.ttl *= 2  # so that the reports tell the leaves apart
+    ca.reports.clear()
+    answer = ca.routes[GRANTS]
+
+    def late_answer(*request):
+        with ca.changed:  # time for a report that comes too early
+            ca.changed.wait_for(lambda: ca.reports, 0.3)
+        return answer(*request)
+
+    ca.routes[GRANTS] = late_answer
+    with feeding(ca, start_with=feed.identities):
+        ca.reported()
+
+    assert ca.reports[0].services[0].expires_at > feed.identities.leaves["web"].not_after
+
+
+def test_the_first_report_does_not_wait_for_grants_that_cannot_be_read(ca):
+    with feeding(ca) as (feed, _):
+        ca.reported()
+    ca.change_grant("web")
+    ca.reports.clear()
+    ca.refusals[GRANTS] = Refusal(403, "Permission denied")
+
+    with feeding(ca, start_with=feed.identities):
+        ca.reported(expires_at=feed.identities.leaves["web"].not_after)
 
 
 def test_a_failing_order_is_reported_with_the_withdrawn_root(ca):

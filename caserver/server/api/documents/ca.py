@@ -113,7 +113,7 @@ def code_of(note: Note) -> Coded | None:
     return Coded.of(note) if note else None
 
 
-def instant(epoch: int) -> datetime:
+def instant(epoch: float) -> datetime:
     """Return epoch seconds as an instant, which JSON shows like ``2026-11-23T10:46:51Z``."""
     return datetime.fromtimestamp(epoch, UTC)
 

@@ -146,6 +146,10 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         tuple[str, ...], Meta(description="In lists: its services whose programs use the present roots and leaf.")
     ] = ()
     written: Annotated[tuple[str, ...], Meta(description="In lists: its services that have them only in files.")] = ()
+    settled_at: Annotated[
+        dict[str, datetime | None] | None,
+        Meta(description="In lists: the time of the latest report on each service; null while its program is loading."),
+    ] = None
 
     @classmethod
     def of(cls, host: Host, *, join_token: str = "", join: str = "") -> HostAnswer:

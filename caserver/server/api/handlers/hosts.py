@@ -136,6 +136,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     contact = max(host.proved_at, seen.last_at, as_holder)
     problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
     in_effect = node.surveyor.in_effect(host.id)  # the absence of a problem does not show that a host has reported
+    settled_at = node.surveyor.settled_at(host.id)
     fine = sorted(in_effect.keys() - {problem.service for problem in problems})
     return replace(
         HostAnswer.of(host),
@@ -147,6 +148,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         problems=problems,
         confirmed=tuple(service for service in fine if in_effect[service]),
         written=tuple(service for service in fine if not in_effect[service]),
+        settled_at={service: instant(at) if at else None for service, at in settled_at.items()} or None,
     )
 
 
