@@ -31,11 +31,17 @@ def running_site(openbao, tmp_path_factory):
 
 
 @pytest.fixture
-def site(running_site):
+def site_at_work(running_site):
     """Each test ends with its remedy, after which no signal may show a failure."""
     yield running_site
     running_site.require_failures()
     assert running_site.signs()
+
+
+@pytest.fixture
+def site(site_at_work):
+    site_at_work.wait_until_quiet()
+    return site_at_work
 
 
 def test_a_host_that_cannot_reload(site):
@@ -133,7 +139,8 @@ def test_a_rotation_within_vault_shows_only_a_warning(site):
     assert {code for code, severity in seen if severity == "failure" or code == "VaultRootChanged"} == set()
 
 
-def test_routine_work_shows_no_failure(site):
+def test_routine_work_shows_no_failure(site_at_work):
+    site = site_at_work  # nobody waits for a quiet cluster before routine work
     with site.watched() as seen:
         site.restart_servers()
         active = site.vault.active()

@@ -10,7 +10,6 @@ import pytest
 
 from caserver.server.node import archive
 from caserver.server.state.machine.codec import decode_state
-from caserver.server.state.machine.inheritance import is_inherited
 from caserver.server.state.machine.revocation import is_unfinished
 from tests.testkit.processes.ca_changes import connect_ca, new_leaf, saved_state, succeeded
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, keygen, wait_for
@@ -18,6 +17,7 @@ from tests.testkit.programs import openssl, tokens
 from tests.testkit.programs.examples import hurried
 from tests.testkit.traffic.service_mesh import NGINX, service_mesh
 from tests.testkit.trials.fortnight.peers import Files, Server, accepts
+from tests.testkit.trials.quiet import wait_until_quiet
 
 PAUSE, HANDSHAKES = 0.5, 2  # seconds between the connections of a client, and their number after each step
 
@@ -85,16 +85,6 @@ def signs(cluster, directory):
     return openssl.accepts(directory, new_leaf(cluster.nodes[0])["CertPEM"], saved_state(cluster).active_root.pem)
 
 
-def wait_for_cleanups(*clusters):
-    """Ask the servers, not the token: tpm2-pkcs11 fails one of two programs that use its database at once."""
-
-    def are_done():
-        states = map(saved_state, clusters)
-        return all(is_inherited(state, cleanup) for state in states for cleanup in state.cleanups) or None
-
-    wait_for("the cleanups", are_done, poll=2.0)
-
-
 def kept_keys(cluster):
     checks = json.loads(connect_ca(cluster.nodes[0], "doctor", "-format=json").stdout)["Checks"]
     assert {each["Name"] for each in checks if each["Remedy"] and not each["IsWarning"]} <= {"holders"}, (
@@ -119,7 +109,9 @@ def test_a_drill_on_a_restored_copy_costs_the_original_no_key(kind, tmp_path):
                 printed = rotate_and_revoke(copy, mesh, "-force")  # the hosts of the original never come
                 assert f"leaves {needed} in the device" in printed
             left = sorted((needed, active_label(copy)))  # each cluster destroys its own former keys
-            wait_for_cleanups(original, copy)
+            # Ask the servers, not the token: tpm2-pkcs11 fails one of two programs that use its database at once.
+            for cluster in (original, copy):
+                wait_until_quiet(cluster)
             assert (hsm.labels(), needed in kept_keys(copy), kept_keys(original)) == (left, True, set())
 
         assert signs(original, tmp_path)

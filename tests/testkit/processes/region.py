@@ -81,9 +81,13 @@ class Region(Cluster):
         printed, _, code = self.shell.run(f"{_PREPARED}set +e; {command}; printf '\\n%s' $?").rpartition("\n")
         return int(code), printed
 
+    @property
+    def token(self) -> str:
+        return (self.folder / "management.token").read_text().strip()
+
     def read(self, path: str) -> Any:
         """Return a document of the leader."""
-        return self.leader().get(path, token=(self.folder / "management.token").read_text().strip()).json()
+        return self.leader().get(path, token=self.token).json()
 
     def steal(self) -> tuple[Path, str]:
         """Return a new backup and the secret that opens it."""

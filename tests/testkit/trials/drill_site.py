@@ -18,6 +18,7 @@ from tests.testkit.programs.examples import Machine
 from tests.testkit.programs.prometheus import Prometheus, prometheus
 from tests.testkit.traffic.callers import Callers
 from tests.testkit.traffic.service_mesh import ENVOY, NGINX, PAUSE, PYTHON, Mesh, service_mesh
+from tests.testkit.trials.quiet import wait_until_quiet
 from tests.testkit.waiting import HANG_LIMIT
 
 BACKUPS = "/var/lib/caserver-backups"
@@ -94,6 +95,9 @@ class Site:
         self.tell("  no alert")
         self.check()
 
+    def wait_until_quiet(self) -> None:
+        wait_until_quiet(self.servers, self.servers.token, self._check_so_far)
+
 
 @contextmanager
 def drill_site(
@@ -120,6 +124,7 @@ def drill_site(
         forgers = stack.enter_context(Callers(attempts, pause=FORGER_PAUSES * pause))
         site = Site(servers, mesh, monitor, withdrawn, forgers, handshakes, tell, compares)
         site.recovered()
+        site.wait_until_quiet()
         yield site
 
 

@@ -190,11 +190,12 @@ DRILLS = SHORT | {
 
 
 def drill(site: Site, name: str) -> None:
-    """Run one drill, until its alerts have ended."""
+    """Run one drill, until its alerts have ended and the site is quiet."""
     began, before = time.monotonic(), site.mesh.clients.counts()
     site.tell(f"{name}:")
     DRILLS[name](site)
     site.recovered()
+    site.wait_until_quiet()
     site.tell(f"{name}: {time.monotonic() - began:.0f} s, handshakes {site.mesh.handshakes(before)}")
 
 

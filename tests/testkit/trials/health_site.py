@@ -23,6 +23,7 @@ from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.browser import new_page, running_browser
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault_cluster import VaultCluster, three_servers
+from tests.testkit.trials.quiet import wait_until_quiet
 
 CHECKS = "/v1/operator/checks"
 POLICY = (ROOT / "deploy/vault/policy-managed.hcl").read_text().replace("ROOT", "root").replace("INTER", "inter")
@@ -67,6 +68,9 @@ class HealthSite:
     def signs(self) -> bool:
         reply = self.servers.leader().get(f"/v1/agent/connect/ca/leaf/{unique('probe')}", token=self.sealed.token)
         return reply.status == HTTPStatus.OK
+
+    def wait_until_quiet(self) -> None:
+        wait_until_quiet(self.servers, self.sealed.token)
 
     def doctor(self, words: str = "doctor", *, fails: bool | None = False) -> list[dict]:
         printed = self.type(f"caserver {words} -format=json 2>/dev/null", fails=fails)

@@ -17,6 +17,7 @@ from tests.testkit.processes.cluster import POLL, SLOW_POLL, wait_for
 from tests.testkit.traffic.callers import Callers
 from tests.testkit.trials.federation.trial import ARRIVES_WITHIN, ROOTS
 from tests.testkit.trials.fortnight.peers import Files
+from tests.testkit.trials.quiet import wait_until_quiet
 from tests.testkit.trials.revocation.site import Site
 from tests.testkit.trials.theft_drills import AGENT
 from tests.testkit.waiting import HANG_LIMIT
@@ -58,6 +59,7 @@ class Trial:
         with self._traffic:
             self.call(self.site.exchanges)
             for self._stage, stage in stages.items():
+                self.wait_until_quiet()
                 stage(self)
                 self._flow()
                 for thief in self._thieves:
@@ -276,13 +278,19 @@ class Trial:
         self, event: str, probe: Callable[[], object], within: float = HANG_LIMIT, poll: float = SLOW_POLL
     ) -> None:
         def has_happened() -> object:
-            failures = [
-                f"{name}: {errors[0]}" for callers in self._callers for name, errors in callers.errors.items() if errors
-            ]
-            assert not failures, "\n".join([f"{self._stage}: honest handshakes failed", *failures])
+            self._check_traffic()
             return probe() or None
 
         wait_for(f"{event} ({self._stage})", has_happened, within=within, poll=poll)
+
+    def wait_until_quiet(self) -> None:
+        wait_until_quiet(self._us, self._us.token, self._check_traffic)
+
+    def _check_traffic(self) -> None:
+        failures = [
+            f"{name}: {errors[0]}" for callers in self._callers for name, errors in callers.errors.items() if errors
+        ]
+        assert not failures, "\n".join([f"{self._stage}: honest handshakes failed", *failures])
 
     def say(self, text: str) -> None:
         self._tell(f"{time.monotonic() - self._began:4.0f} s  {self._stage}: {text}")
