@@ -2,9 +2,8 @@
 
 PROGRAM is the installed ``caserver`` of that release. It writes every file, and ``facts.json`` holds its answers. All keys and
 tokens in the samples exist only for these tests. Never make the samples of a release again. The programs run with their
-clock set back to 2024, because a host cannot log in before the time of its sample.
-Only OpenBao keeps the real time. For ML-DSA, PROGRAM needs a Python with OpenSSL 3.5 or later,
-such as that of ``scripts/new-openssl``.
+clock set back to 2024, because a host cannot log in before the time of its sample. Only OpenBao keeps the real time.
+For ML-DSA, PROGRAM needs a Python with OpenSSL 3.5 or later, such as that of ``scripts/new-openssl``.
 """
 
 import json

@@ -146,8 +146,9 @@ def stopped_server(shell: Shell) -> None:
     shell.type(*_MAIN, f"recover export -config-file={shell.node.config_file.name} -out=n1.export")
 
 
-# Each part has a server of its own, because a revocation with a partner takes 30 seconds.
+# Each part has a server of its own, because a blocked revocation takes up to a minute.
 PARTS = (
-    (partners, mesh_file, holders),
+    (partners,),
+    (mesh_file, holders),
     (new_cluster, mistakes, access, machines, hosts, rotation, leaves, backups, stopped_server),
 )

@@ -11,7 +11,7 @@ from caserver.server.state.machine.apply import apply
 from caserver.server.state.stored.commands import BeginRevocation
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from caserver.server.state.stored.results import Applied
-from tests.testkit.judges.levels import recorded_runs
+from tests.testkit.judges.levels import RELEASED, recorded_runs
 
 
 @pytest.mark.slow
@@ -26,7 +26,8 @@ def test_every_recorded_change_has_a_whole_summary() -> None:
                 found[summary(command, before, state)] = type(command)
 
     nameless = [each.text for each in found if each.text.endswith(" ")]
-    assert all(each.endswith(" service ") for each in nameless)  # the recording has services with an empty name
+    if HIGHEST_LEVEL == RELEASED:  # the commands of a new level are drawn anew, so any of their names may be empty
+        assert all(each.endswith(" service ") for each in nameless)  # the recording has services with an empty name
     revoked = {each.text.split()[1] for each, kind in found.items() if issubclass(kind, BeginRevocation)}
     assert revoked >= {"host", "token", "service", "all"}
     assert {Summary("created the first root"), Summary("rotated the root")} <= found.keys()
