@@ -44,7 +44,6 @@ ONE_WORDING = {
     "The old token still works, and the new one is in {pending}. Correct this, and repeat the command",
     "Tokens of logins are left, so repeat the command. Error deleting {name}",
     "{action}; the root is still trusted, so repeat the command in {seconds} s",
-    "{text}",
 }
 
 
