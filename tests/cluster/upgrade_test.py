@@ -16,7 +16,6 @@ from tests.testkit.processes import mixed_cluster
 from tests.testkit.processes.changing import LONG_TIMEOUTS, check_load, replace_all, steady_load
 from tests.testkit.processes.cluster import (
     ACL_SETTINGS,
-    ENDS_WITHIN,
     MANAGEMENT,
     Cluster,
     keygen,
@@ -43,6 +42,7 @@ from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installe
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
 from tests.testkit.trials.torture_load import CONNECT
+from tests.testkit.waiting import HANG_LIMIT
 
 second = mixed_cluster.second
 
@@ -245,7 +245,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         n3.release = oldest
         cluster.start(n3)
         assert n3.process is not None
-        assert n3.process.wait(ENDS_WITHIN) == 1
+        assert n3.process.wait(HANG_LIMIT) == 1
         assert "run the caserver version that wrote it" in n3.log.splitlines()[-1]
         start(cluster, n3, CURRENT)
 
@@ -339,7 +339,7 @@ def test_this_release_stays_away_from_a_cluster_at_a_later_level(tmp_path):
         n3.release = {}
         cluster.start(n3)
         assert n3.process is not None
-        assert n3.process.wait(ENDS_WITHIN) == 1
+        assert n3.process.wait(HANG_LIMIT) == 1
         assert f"has cluster level 9, but the highest level here is {HIGHEST_LEVEL}; run the caserver version" in n3.log
 
         n3.wipe()

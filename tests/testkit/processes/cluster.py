@@ -38,7 +38,6 @@ PEER = "/v1/operator/raft/peer"
 MANAGEMENT = "6c1fa2f8-7f7c-4b3b-9b0c-1d8f8d4e2a57"  # the management token of clusters with ACL_SETTINGS
 ACL_SETTINGS = {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": MANAGEMENT}}
 ENDS_WITHIN = 60.0  # seconds that a server may take to stop; after them, closing the cluster kills it
-ANSWERS_WITHIN = HANG_LIMIT  # for one request
 HELD_FOR = 30  # seconds that a request waits for a leader
 RAFT_MULTIPLIER = 2  # no needless elections on a busy machine
 POLL = 0.05  # seconds between two probes

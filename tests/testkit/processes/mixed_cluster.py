@@ -12,10 +12,11 @@ import pytest
 
 from caserver.server.raft.engine import SNAPSHOT_EVERY
 from tests.testkit.judges.invariants import verifies
-from tests.testkit.processes.cluster import ANSWERS_WITHIN, MANAGEMENT, run_cli, wait_for
+from tests.testkit.processes.cluster import MANAGEMENT, run_cli, wait_for
 from tests.testkit.processes.other_releases import V0_2, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.traffic.handshake import Proxy, shake
+from tests.testkit.waiting import HANG_LIMIT
 
 CURRENT: dict[str, str] = {}
 FINISH = "run `caserver operator upgrade finish`"
@@ -147,7 +148,7 @@ def joined_agent(cluster, directory, program, **names):
 
 
 def write_tokens(node, count):
-    with closing(HTTPConnection(node.address, node.http_port, timeout=ANSWERS_WITHIN)) as connection:
+    with closing(HTTPConnection(node.address, node.http_port, timeout=HANG_LIMIT)) as connection:
         for _ in range(count):
             connection.request("PUT", "/v1/acl/token", b"{}", {"X-Consul-Token": MANAGEMENT})
             answer = connection.getresponse()

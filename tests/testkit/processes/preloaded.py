@@ -34,8 +34,14 @@ MODULES = (
     "caserver.host.workload.process",
     "encodings.idna",
 )
-# The same before release 0.4.0.
-FORMER_MODULES = ("caserver.cli", "caserver.agent.daemon", "caserver.node.channel", "caserver.workload.process")
+# Another release has only some of these modules.
+OTHER_MODULES = (
+    *MODULES,
+    "caserver.cli",
+    "caserver.agent.daemon",
+    "caserver.node.channel",
+    "caserver.workload.process",
+)
 RELEASE = ("PYTHONPATH", "PYTHONSAFEPATH")  # the variables that choose a release
 READ_AT_START = ("PYTHON", "LD_", "OPENSSL_", "LANG", "LC_", "TZ")  # by the interpreter and its libraries
 PR_SET_PDEATHSIG = 1
@@ -185,9 +191,11 @@ def _preload() -> None:
 
 
 def _preload_other_release() -> None:
-    package = Path(os.environ["PYTHONPATH"], "caserver")
-    for module in MODULES if (package / "server").is_dir() else FORMER_MODULES:
-        importlib.import_module(module)
+    for module in OTHER_MODULES:
+        # Look at the files: the import of a missing module would find that of this release.
+        path = Path(os.environ["PYTHONPATH"], *module.split("."))
+        if path.is_dir() or path.with_suffix(".py").exists():
+            importlib.import_module(module)
 
 
 def _main() -> None:

@@ -8,9 +8,10 @@ from contextlib import closing
 import pytest
 
 from caserver.common.environment import release
-from tests.testkit.processes.cluster import ENDS_WITHIN, ROOT
+from tests.testkit.processes.cluster import ROOT
 from tests.testkit.processes.other_releases import V0_4, V0_5, installed
 from tests.testkit.processes.preloaded import TEMPLATES, Templates
+from tests.testkit.waiting import HANG_LIMIT
 
 pytestmark = pytest.mark.slow  # each template imports the whole server
 
@@ -66,7 +67,7 @@ def test_a_fork_dies_with_its_template_which_is_replaced(templates, tmp_path):
     with output:
         with theirs:
             fork = templates.start(once("os.write(1, b'%d' % os.getppid()); signal.pause()"), ROOT, {}, theirs, theirs)
-        output.settimeout(ENDS_WITHIN)
+        output.settimeout(HANG_LIMIT)
         os.kill(int(output.recv(64)), signal.SIGKILL)
         assert output.recv(64) == b""  # the fork has ended
 
