@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 LATENCY = (0.001, 0.03)  # seconds in each direction
+_UNSENT = 3.5  # seconds for which a call may wait for the connection of a query
 _SIGN = b"HTTP/1.1 100 "
 _HTTPS_VALID = (-30 * DAY, 90 * DAY)  # around the time of the server, as with tls.auto
 
@@ -50,7 +51,14 @@ class _Client(Client):
 
     def __init__(self, settings: ClientSettings, uplink: Uplink) -> None:
         super().__init__(settings)
-        self._wire = partial(_Wire, uplink, self._host, verifies=settings.verify)
+        self._world = uplink.world
+        self._new_wire = partial(_Wire, uplink, self._host, verifies=settings.verify)
+        if settings.token:
+            self._world.unsent[self] = self._world.loop.lived + _UNSENT
+
+    def _wire(self) -> _Wire:
+        self._world.unsent.pop(self, None)
+        return self._new_wire()
 
     @property
     def _kept(self) -> SimpleNamespace:

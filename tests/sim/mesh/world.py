@@ -96,6 +96,7 @@ class World:
         self.chores: list[Callable[[], None]] = []
         self.has_faults = False
         self.busy_until = 0.0  # a message is on its way, and a skip would make it hours old
+        self.unsent: dict[object, float] = {}  # the same for calls that have their token, and wait until at most then
         self._next_look: asyncio.TimerHandle | None = None
 
     # -- processes
@@ -155,6 +156,11 @@ class World:
         """Whether an agent may still go by the wrong clock of a server."""
         clocks = (each.clock for each in self.cluster.servers.values())
         return any(each.error or self.loop.lived < each.set_at + NOTICE for each in clocks)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a skip would delay a request or an answer by hours."""
+        return self.loop.time() < self.busy_until or any(self.loop.lived < end for end in self.unsent.values())
 
     def look_soon(self, seconds: float = 0.005) -> None:
         """Check the invariants when the agents have written their files."""
@@ -276,7 +282,7 @@ class World:
                 self.programs.fetch()
 
     def _skip(self, at_most: float) -> None:
-        while self.loop.time() < self.busy_until or self.revocations.is_settling:
+        while self.is_busy or self.revocations.is_settling:
             self._wait(0.05)
         self.loop.skip(min(at_most, self.noise.uniform(0.2, 0.35) * self.plan.shortest_hours * HOUR))
         self._wait(_AWAKE)

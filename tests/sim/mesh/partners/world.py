@@ -87,7 +87,7 @@ class Side(world.World):
 
     def _skip(self, at_most: float) -> None:
         """Skip only while the other operator waits, too."""
-        while self.loop.time() < max(self.busy_until, self.other.busy_until):
+        while self.is_busy or self.other.is_busy:
             self._wait(0.05)
         if self.other._is_idle:
             super()._skip(at_most)
