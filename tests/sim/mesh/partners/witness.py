@@ -56,6 +56,7 @@ class PartnerWitness(Witness):
         self._ever_named: set[str] = set()
         self._additions: set[int] = set()  # each ``added_at``
         self._ended: set[int] = set()  # those before the last removal
+        self._replaced: set[int] = set()  # those before the last change of the source, which hosts take for a removal
         self._is_removed = False  # by the present cluster
         self._heard: set[Certificate] = set()  # withdrawals that the present entry of the partner has seen
         self._relisted: set[Certificate] = set()  # withdrawn roots that a backup has brought back to our servers
@@ -67,8 +68,8 @@ class PartnerWitness(Witness):
 
     @property
     def is_revived(self) -> bool:
-        """Whether a backup has brought back a partner that was removed."""
-        return self.partner is not None and self.partner.added_at in self._ended
+        """Whether a backup has brought back a partner that was removed, or its replaced source."""
+        return self.partner is not None and self.partner.added_at in self._ended | self._replaced
 
     @property
     def has_faults(self) -> bool:
@@ -112,6 +113,8 @@ class PartnerWitness(Witness):
         elif isinstance(command, RemovePartner) and before and not partner:
             self._is_removed, self._ended = True, {*self._additions}
         elif isinstance(command, AddPartner) and _entry(before) != _entry(partner):
+            has_new_source = before and federation.removed.get(partner.trust_domain) == before.added_at
+            self._replaced = (self._additions if has_new_source else self._replaced) - {partner.added_at}
             self._ended.discard(partner.added_at)
             self._is_removed = False
             for each in self.known.values():
