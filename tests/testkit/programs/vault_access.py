@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.testkit.programs.openbao import Server, unique
+from tests.testkit.waiting import HANG_LIMIT
 
 EVERYTHING = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }\n'
 
@@ -29,7 +30,9 @@ class Access:
     def wrapped_token(self) -> str:
         """Return a wrapping token that contains a new token."""
         headers = {"X-Vault-Token": self.server.token, "X-Vault-Wrap-TTL": "1h"}
-        _, answer = self.server._exchange("POST", "auth/token/create", {"policies": [self.name]}, headers)
+        _, answer = self.server._exchange(
+            "POST", "auth/token/create", {"policies": [self.name]}, headers, timeout=HANG_LIMIT
+        )
         return str(answer["wrap_info"]["token"])
 
     def facts(self, token: str) -> Any:
