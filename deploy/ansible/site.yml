@@ -238,6 +238,14 @@
         failures: "{{ agent.results | rejectattr('rc', 'eq', 0) | list }}"
       when: failures | length > 0
 
+    - name: Note the latest reports of the hosts
+      ansible.builtin.command:
+        argv: "{{ as_admin + ['hosts', '-format=json'] }}"
+      register: reported
+      changed_when: false
+      delegate_to: localhost
+      run_once: true
+
     # This run, or an interrupted one, may have changed the names. Without a change, no program is reloaded.
     - name: Let the agent ask for its names now, rather than within a minute
       ansible.builtin.command:
@@ -249,7 +257,7 @@
     - name: Ask the servers about the host
       vars:
         host: "{{ verdict.stdout | default('{}', true) | from_json }}"
-        before: "{{ listing.stdout | from_json | selectattr('ID', 'eq', answer.Host.ID) | first | default({}) }}"
+        before: "{{ reported.stdout | from_json | selectattr('ID', 'eq', answer.Host.ID) | first | default({}) }}"
         reports: "{{ host.SettledAt | default({}) | dict2items | selectattr('key', 'in', caserver_services) | list }}"
         earlier: "{{ reports | select('in', before.SettledAt | default({}) | dict2items) | list }}"
         awaited: "{{ (earlier + reports | rejectattr('value') | list) | map(attribute='key') | list }}"
