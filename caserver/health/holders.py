@@ -270,7 +270,7 @@ def revocation_remedy(revocation: RevocationStatus) -> str:
     blockers = revocation["Blockers"]
     again = "caserver connect ca revoke -continue"
     if revocation["OnHold"]:
-        return f"to end the hold, run: {again}"
+        return "; ".join(filter(None, [revocation["Fault"], f"to end the hold, run: {again}"]))
     if revocation["Fault"]:
         return f"the leader tries its step again by itself; repair the cause: {revocation['Fault']}"
     if files := revocation["Undelivered"]:

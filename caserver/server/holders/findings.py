@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Sequence
 
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.reasons import FAILURES, USUAL
@@ -53,9 +53,14 @@ class FullFinding(Finding, frozen=True, array_like=True):
     workload: str = ""  # of that pod
 
     @property
+    def sent(self) -> FullFinding:
+        """The finding for another server. Release 0.5.0 takes each ``due_at`` for a planned move."""
+        return replace(self, due_at=self.planned_at)
+
+    @property
     def released(self) -> Finding:
         """The part that release 0.4.0 can read."""
-        return Finding(*astuple(self)[: len(Finding.__struct_fields__)])
+        return Finding(*astuple(self.sent)[: len(Finding.__struct_fields__)])
 
 
 class Group(Value, frozen=True):
@@ -71,7 +76,9 @@ class Group(Value, frozen=True):
         """Count these findings, and keep the first ones."""
         others = [finding for finding in findings if not finding.is_vanished]
         skippable = sum(finding.is_skippable for finding in findings)
-        return cls(len(findings), len(findings) - len(others), skippable, tuple(others[:NAMED_MAX]))
+        return cls(
+            len(findings), len(findings) - len(others), skippable, tuple(each.sent for each in others[:NAMED_MAX])
+        )
 
 
 def in_order(found: Iterable[tuple[Holder, FullFinding]]) -> list[FullFinding]:

@@ -3,7 +3,10 @@
 import pytest
 import pytest_asyncio
 
+from caserver.common.text.fields import Secret
+from caserver.server.acl.permissions import Caller
 from caserver.server.internode.releases import Release
+from caserver.server.operations.ca import ReadRevocation
 from caserver.server.state.stored.holders import Steering
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation
@@ -293,3 +296,27 @@ async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_rev
     await fleet.finish()
     assert await fleet.run_for(120, step=5) is not None
     assert not await fleet.accepts(fleet.thief.leaf)
+
+
+async def test_status_names_the_root_that_blocks_a_revocation_on_hold(fleet):
+    company = await go_below_a_company(fleet)
+    read(await fleet.ask({"host": "shop-1", "hold": ""}))
+    read(await put(fleet.world, "/v1/connect/ca/undo"))
+
+    findings = read(await get(fleet.world, "/v1/operator/checks"))["Findings"]
+
+    (remedy,) = (each["Remedy"] for each in findings if each["Code"] == "RevocationUnfinished")
+    assert remedy.index("ca rotate") < remedy.index(f"ca withdraw {company}") < remedy.index("revoke -continue")
+
+
+async def test_the_grace_of_a_failed_order_is_not_sent_as_a_planned_move(fleet):
+    """A follower of 0.5.0 shows each ``due_at`` as one, and ``revoke`` then prints a time in place of the remedy."""
+    fleet.web.is_running = False
+    await fleet.finish(host="shop-1")
+    await fleet.web.report(Obstacle="NoLeaf")
+    await fleet.world.clock.advance(5)
+
+    report = await fleet.world.node.leader.execute(Caller(token=Secret(MASTER)), ReadRevocation())
+
+    for findings in (report.details.behind, report.details.blockers.named, report.confirmations.findings):
+        assert [(each.reason, each.due_at) for each in findings] == [("NoLeaf", 0)]

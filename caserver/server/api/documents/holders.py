@@ -62,7 +62,7 @@ class Straggler(Document, frozen=True):
     partner: Annotated[str, Meta(description="The trust domain of a partner; it may be empty below level 5.")] = ""
     pod: Annotated[str, Meta(description="NAMESPACE/NAME of the slowest pod of a Secret.")] = ""
     pending_until: Annotated[
-        datetime | None, Meta(description="When the grace of a failed order ends; null for other failures.")
+        datetime | None, Meta(description="In Holders: when the grace of a failed order ends; otherwise null.")
     ] = None
 
     @classmethod

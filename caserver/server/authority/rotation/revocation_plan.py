@@ -180,10 +180,12 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
 
 def obstacle(state: CAState, now: int) -> str:
     """Return why no step may be taken: it would bar a root that only an operator may give up. Empty if there is none."""
-    for root in (each for each in roots_to_go(state, now) if _must_stay(state, each)):
+    going = roots_to_go(state, now)
+    for root in (each for each in going if _must_stay(state, each)):
+        rotate = "caserver connect ca rotate, and then " if any(each.active for each in going) else ""
         return (
             f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
-            f"it. Wait until the stolen leaves expire, or give it up with: caserver connect ca withdraw {root.id}"
+            f"it. Wait until the stolen leaves expire, or give it up with: {rotate}caserver connect ca withdraw {root.id}"
         )
     return ""
 

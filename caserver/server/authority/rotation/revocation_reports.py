@@ -231,7 +231,7 @@ def _details(course: Details, verdict: Verdict, census: Census, waits: Sequence[
     return replace(
         course,
         waits=tuple(sorted(waits, key=lambda wait: -wait.seconds)),
-        behind=tuple(evidence.behind[:NAMED_MAX]),
+        behind=tuple(finding.sent for finding in evidence.behind[:NAMED_MAX]),
         blockers=Group.of(evidence.blockers),
         unknown=census.next_doubt() if is_ahead else verdict.unknown,
         unsure=evidence.unsure,
