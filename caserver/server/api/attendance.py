@@ -47,7 +47,7 @@ def is_unrecognized(node: NodeView, call: Call) -> bool:
 
 
 def asking_for_report(roots: Reply) -> Reply:
-    """Return roots after which an agent of any release reports again. The refusal of that report makes it log in.
+    """Return roots after which an agent, also one of 0.5.0, reports again. The refusal of that report makes it log in.
 
     They have no digest, because each sign of life in the next query would repeat the request.
     """
