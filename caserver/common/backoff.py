@@ -34,13 +34,11 @@ class Backoff:
 class RetryTimer:
     """A backoff for a loop that does other work during the pause."""
 
-    def __init__(self, clock: Clock, first: float, longest: float, *, grace: float = 0.0) -> None:
-        """A failure becomes the ``error`` only if the attempts have failed for ``grace`` seconds."""
+    def __init__(self, clock: Clock, first: float, longest: float) -> None:
         self._clock = clock
-        self._grace = grace
-        self._failing_since = inf
         self._backoff = Backoff(first, longest)
         self._until = -inf
+        self._failing_since = inf
         self.error = ""  # of the latest attempt; empty if it succeeded
 
     @property
@@ -48,12 +46,16 @@ class RetryTimer:
         """Seconds until the next attempt."""
         return max(0.0, self._until - self._clock.monotonic())
 
+    @property
+    def lasted(self) -> float:
+        """Seconds since the first failure after the latest reset; 0 without a failure."""
+        return max(0.0, self._clock.monotonic() - self._failing_since)
+
     def failed(self, error: str) -> None:
         """Begin the next pause."""
         now = self._clock.monotonic()
+        self.error, self._until = error, now + self._backoff.next()
         self._failing_since = min(self._failing_since, now)
-        self._until = now + self._backoff.next()
-        self.error = error if now >= self._failing_since + self._grace else ""
 
     def reset(self) -> None:
         """Forget all failures."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from datetime import datetime
 from math import inf
@@ -11,6 +12,7 @@ from caserver.pki.checks import Check, Severity
 
 GRACE = 30.0  # seconds; a restart of a server, or a failover of Vault, is over sooner
 ELECTION_GRACE = 10.0  # seconds; after them, a server without a leader is also not ready
+UPKEEP_CODES = {"CleanupOwed", "IntermediateExpiring"}  # they have a grace only since release 0.6.0
 READ_MANUAL = "follow the reason; `caserver help health` explains the codes"
 _WARNING = Severity.WARNING
 _SIGNING = "SigningAtRisk"
@@ -134,17 +136,19 @@ READY_CODES = {
         "check the clocks of the servers; then run the command in the reason",
     ),
     "IntermediateExpiring": Code(
-        "The leader has failed for 30 seconds to renew the intermediate certificate.",
+        "The leader has failed to renew the intermediate certificate.",
         "follow the reason; the leader tries again",
+        grace=GRACE,
     ),
     "RotationFailed": Code(
         "An automatic rotation of the root (`AutoRotate`) has failed.",
         "follow the reason; the leader tries again",
     ),
     "CleanupOwed": Code(
-        "The leader has failed for 30 seconds to remove caserver's keys or issuers from a former provider. See "
+        "The leader has failed to remove caserver's keys or issuers from a former provider. See "
         "[cleanups](health.md#cleanups).",
         "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
+        grace=GRACE,
     ),
     "ACLModeDiffers": Code(
         "The ACL settings in this server's file differ from the ACL settings that the cluster uses.",
@@ -374,7 +378,10 @@ CODES = READY_CODES | {
         "A person must replace a certificate or token within a week.", _RUN_COMMAND, alert="ReplaceSoon"
     ),
     "ExpiresNow": Code("A person must replace a certificate or token within a day.", _RUN_COMMAND, alert="ReplaceNow"),
-    "RenewalFails": Code("caserver has failed to renew a certificate or token.", READ_MANUAL),
+    "RenewalFails": Code(
+        "caserver has failed to renew a certificate or token. While the cause is pending, so is this finding.",
+        READ_MANUAL,
+    ),
     "HolderFails": Code(
         "A workload agent reports a failure, such as a reload command that fails. While its leaf is valid, a failed order "
         f"of a new leaf is only pending for {GRACE:g} s.",
@@ -510,6 +517,11 @@ def most_exact(checks: Sequence[Check]) -> list[Check]:
 def has_grace(code: str) -> bool:
     """Return whether the severity of a code depends on its age."""
     return bool(CODES.get(code, _UNKNOWN).grace)
+
+
+def lacks_upkeep_grace(version: str) -> bool:
+    """Return whether a release takes ``UPKEEP_CODES`` for failures at once. Its conditions never have them."""
+    return re.match(r"0\.[0-5]\.", version) is not None
 
 
 def alert_of(code: str) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from caserver.common.holder_times import PAUSE, SETTLE
+from caserver.common.problems import ExpiryKind
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
 from caserver.health.codes import finding
@@ -97,10 +98,22 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
 
 
 def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
-    """While an outage of the provider is pending, so is a renewal that has become due."""
-    is_outage = any(check.is_pending and check.code in _OUTAGES for check in reported)
-    checks = cluster.check_expiry(facts.forecast, facts.notices) if facts.forecast else []
-    return [check._replace(is_pending=is_outage) if check.code == "RenewalFails" else check for check in checks]
+    """While an outage of the provider is pending, so is a renewal that has become due.
+
+    The renewal of the intermediate is also pending while ``IntermediateExpiring`` is, which reports the same failure.
+    """
+    if not facts.forecast:
+        return []
+    causes = {check.code for check in reported if check.is_pending}
+    pending = {
+        event["Subject"]
+        for event in facts.forecast["Events"]
+        if causes & _OUTAGES or ("IntermediateExpiring" in causes and event.get("Kind") == ExpiryKind.INTERMEDIATE)
+    }
+    return [
+        check._replace(is_pending=check.subject in pending) if check.code == "RenewalFails" else check
+        for check in cluster.check_expiry(facts.forecast, facts.notices)
+    ]
 
 
 def _check_holders(facts: Facts) -> list[Check]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from math import inf
 
 from caserver.health.cluster import NAMED_FOR_OPERATORS, check_problem
-from caserver.health.codes import READY_CODES, finding, has_grace, most_exact
+from caserver.health.codes import READY_CODES, UPKEEP_CODES, finding, has_grace, lacks_upkeep_grace, most_exact
 from caserver.health.facts import Condition, Facts, Fault
 from caserver.health.holders import revocation_remedy
 from caserver.pki.checks import Check
@@ -68,8 +68,17 @@ def _not_in_conditions(facts: Facts) -> Iterator[Check]:
                 yield check_problem(_CA, problem)
         elif not has_grace(code):
             yield check_problem(_CA, problem)
+        elif code in UPKEEP_CODES:  # it may have begun after the conditions were read, or the leader tells no age
+            if not any(code == told_code for told_code, _ in told):
+                yield check_problem(_CA, problem, lasted=inf if _has_older_leader(facts) else 0.0)
         elif not (has_leader or code in _OF_MEMBERSHIP):
             yield check_problem(_CA, problem, lasted=0.0)
+
+
+def _has_older_leader(facts: Facts) -> bool:
+    leaders = {server["Name"] for server in facts.servers if server["Leader"]}
+    releases = facts.upgrade["Servers"] if facts.upgrade else ()
+    return any(each["Name"] in leaders and lacks_upkeep_grace(each["Release"]) for each in releases)
 
 
 def _without_leader(facts: Facts, here: Condition) -> Iterator[Fault]:

@@ -68,7 +68,7 @@ from caserver.server.authority.upkeep.forecast import forecast
 from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper, FailureKeeper
 from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.needed_keys import AskBackups
-from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth
+from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth, Symptom
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.authority.upkeep.validity import validity_problems
@@ -348,6 +348,11 @@ class Authority:
         for problem in found:
             unique.setdefault(problem[0], problem)
         return tuple(unique.values())
+
+    @property
+    def upkeep_symptoms(self) -> tuple[Symptom, ...]:
+        """The failed renewal and cleanup of ``degraded``, with their ages."""
+        return self._maintenance.symptoms
 
     @property
     def ability(self) -> Ability:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
-from caserver.health.codes import READY_CODES, finding, has_grace, replaced_code
+from caserver.health.codes import READY_CODES, UPKEEP_CODES, finding, has_grace, lacks_upkeep_grace, replaced_code
 from caserver.health.facts import Condition, Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
@@ -98,16 +98,20 @@ class Conditions:
             if is_lasting or (replaced_code(fault.code) and not has_conditions):
                 yield fault.code, fault.reason
 
-    async def _answer(self, _caller: Caller, request: ReadCondition) -> ConditionRead:
+    async def _answer(self, caller: Caller, request: ReadCondition) -> ConditionRead:
         """Add the way to the leader. A server that judges the cluster itself tries that way with its own requests."""
         own, faults = await asyncio.gather(self.own(request), self._leader_trial.faults())
-        return ConditionRead(own._replace(faults=(*own.faults, *faults)))
+        asker = self._log.leadership.releases.get(caller.source)
+        # Release 0.5.0 takes these codes from the released route, and would show them twice.
+        omitted = UPKEEP_CODES if asker and lacks_upkeep_grace(asker.version) else ()
+        kept = (fault for fault in own.faults if fault.code not in omitted)
+        return ConditionRead(own._replace(faults=(*kept, *faults)))
 
     def _of_trials(self, *, names_methods: bool) -> Iterator[Fault]:
         if self._secret_trial:
             yield from self._secret_trial.faults()
         in_ready = dict(self._authority.degraded)
-        for symptom in self._authority.ability.symptoms:
+        for symptom in (*self._authority.ability.symptoms, *self._authority.upkeep_symptoms):
             if has_grace(symptom.code) or symptom.code not in in_ready:
                 yield Fault(symptom.code, symptom.reason, symptom.lasted)
         for fault in self._key_sets.faults() if self._log.leadership.is_leader else ():

@@ -17,6 +17,7 @@ from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
 from tests.testkit.api.acl_world import MASTER, get
 from tests.testkit.api.revoking import fleet_of, read
+from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled
 
 CHECKS = "/v1/operator/checks"
@@ -29,10 +30,11 @@ DOWN = PeerStatus(connected=False, voter=True, last_contact=1.0, steady_for=600.
 class Site:
     """Three servers, of which n1 leads."""
 
-    def __init__(self, fleet, provider):
+    def __init__(self, fleet, provider, vault):
         self.fleet = fleet
         self.world = fleet.world
         self.provider = provider
+        self.vault = vault
         address = "{}:{}".format(*self.world.server.addresses[0])
         self.environ = {"CONSUL_HTTP_ADDR": address, "CONSUL_HTTP_TOKEN": MASTER}
 
@@ -82,10 +84,12 @@ async def site_of(node="n1", *, age=0, surveys=True, **options):
         local_time().replace(microsecond=0) - timedelta(seconds=age)
     )  # commands compare it with their own
     provider = ProviderControl()
-    providers = {"consul": controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)}
+    vault = FakeVault(clock)
+    builtin = controlled(BuiltinFactory(clock, SeededEntropy(), InlineWorkers()), provider)
+    providers = {"consul": builtin, "vault": vault.factory()}
     validity = clock.now() - timedelta(days=1), clock.now() + timedelta(days=900)
     parts = {"clock": clock, "certificate": validity, "providers": providers}
     async with fleet_of(dev=False, node=node, **parts | options) as fleet:
         await clock.advance(age)
         async with Supervisor().running("survey", fleet.world.node.surveyor.run) if surveys else nullcontext():
-            yield Site(fleet, provider)
+            yield Site(fleet, provider, vault)

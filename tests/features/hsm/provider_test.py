@@ -165,7 +165,7 @@ async def test_a_cleanup_waits_for_the_device(lab):
     assert await lab.keys_after(700) == {lab.label}
 
 
-async def test_a_token_that_is_busy_for_a_moment_delays_a_cleanup_by_seconds_and_is_no_problem(lab):
+async def test_a_token_that_is_busy_for_a_moment_delays_a_cleanup_by_seconds(lab):
     first = active(lab.node)
     await lab.keys_after()
     await lab.node.change(RotateRoot())
@@ -174,7 +174,8 @@ async def test_a_token_that_is_busy_for_a_moment_delays_a_cleanup_by_seconds_and
 
     assert len(await lab.keys_after(DESTROY_AFTER + 5)) == 2
     (pending,) = (await lab.node.execute(Caller(), ReadCleanups())).cleanups
-    assert ("CleanupOwed" in dict(lab.node.authority.degraded), pending.reason) == (False, "")
+    assert "database is locked" in pending.reason
+    assert "database is locked" in dict(lab.node.authority.degraded)["CleanupOwed"]
 
     lab.module.problem = ""
     assert await lab.keys_after(10) == {lab.label}

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
-from caserver.health.codes import has_grace
+from caserver.health.codes import UPKEEP_CODES, has_grace
 from caserver.health.trials import SIGNING
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
@@ -230,7 +230,7 @@ class Operator:
             f"{name} shows: {found['Result']}"
             for name in NAMES
             for found in self.call("GET", _CHECKS, at=name).json()["Findings"]
-            if has_grace(found["Code"]) or found["Name"] == SIGNING
+            if (has_grace(found["Code"]) and found["Code"] not in UPKEEP_CODES) or found["Name"] == SIGNING
         ]
 
     def follow_agents(self) -> bool:

@@ -41,3 +41,14 @@ def test_timer_counts_down_and_keeps_the_error_until_a_reset() -> None:
     assert (timer.remaining, timer.error) == (0, "")
     timer.failed("third")
     assert timer.remaining == 10
+
+
+def test_timer_counts_the_age_from_the_first_failure_until_a_reset() -> None:
+    clock = ManualClock()
+    timer = RetryTimer(clock, 10, 60)
+    for error in ("first", "second"):
+        timer.failed(error)
+        clock.elapsed += 5
+    assert timer.lasted == 10
+    timer.reset()
+    assert timer.lasted == 0

@@ -2,7 +2,7 @@
 
 Rotations, renewals and aborted changes add a pending cleanup to the state. The leader retries it until it succeeds. A
 provider may be gone for good, and only an operator knows that: operators can list the cleanups and abandon one.
-A failure is shown only if it lasts: Vault may fail over, and tpm2-pkcs11 refuses a call while another program uses its database.
+The first retries come soon: Vault may fail over, and tpm2-pkcs11 refuses a call while another program uses its database.
 
 Two kinds of cleanup are held back. Inherited objects stay for the operator, and a key in a device waits for the backups.
 """
@@ -21,11 +21,11 @@ from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.problems import Detailed
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
-from caserver.health.codes import GRACE
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.upkeep.needed_keys import Answers, AskBackups, backups_of_servers, why_needed
+from caserver.server.authority.upkeep.provider_health import Symptom
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
@@ -38,7 +38,7 @@ from caserver.server.state.stored.model import CAState, PendingCleanup
 from caserver.server.state.stored.results import Applied, Reason, Refused
 from caserver.server.state.views.lifecycle import IDLE
 
-RETRY_MIN, RETRY_MAX = 10.0, 600.0  # seconds between two attempts; the third one comes at the end of ``GRACE``
+RETRY_MIN, RETRY_MAX = 10.0, 600.0  # seconds between two attempts
 TIMEOUT = 10.0  # seconds for one attempt, during which rotations wait
 ASK_AGAIN = 5.0  # seconds, while a key waits for the backups
 
@@ -63,17 +63,17 @@ class Cleanups:
 
     @property
     def problems(self) -> tuple[tuple[str, str], ...]:
-        """(code, reason) for each cleanup that failed."""
-        found = []
-        for cleanup in self._log.state.cleanups:
-            if error := self._error(cleanup):
-                remedy = f"to abandon it, run `caserver connect ca cleanup forget {cleanup.id}`"
-                reason = f"cleanup {cleanup.id} failed and will be retried: {error}; {remedy}"
-                found.append(Detailed.of("CleanupOwed", reason, subject=cleanup.id))
-        return tuple(found)
+        """(code, reason) for each cleanup that failed, the oldest failure first."""
+        return tuple(Detailed.of("CleanupOwed", self._reason(each), subject=each.id) for each in self._failed())
 
-    def begin_term(self) -> None:
-        """Forget failed attempts: a new leader tries all cleanups at once."""
+    @property
+    def symptoms(self) -> tuple[Symptom, ...]:
+        """The first of ``problems`` with its age. Health shows each code once, and a new failure must not hide an old one."""
+        oldest = self._failed()[:1]
+        return tuple(Symptom("CleanupOwed", self._reason(each), self._backoffs[each.id].lasted) for each in oldest)
+
+    def forget_attempts(self) -> None:
+        """Forget failed attempts: a new leader tries all cleanups at once, and a follower knows no problems."""
         self._backoffs.clear()
         self._waits.clear()
 
@@ -139,8 +139,8 @@ class Cleanups:
         try:
             await self._tasks.at_provider(self._remove(state, cleanup))
         except (CaserverError, Corrupt) as exc:
-            backoff = RetryTimer(self._clock, RETRY_MIN, RETRY_MAX, grace=GRACE)
-            self._backoffs.setdefault(cleanup.id, backoff).failed(str(exc))
+            backoff = self._backoffs.setdefault(cleanup.id, RetryTimer(self._clock, RETRY_MIN, RETRY_MAX))
+            backoff.failed(str(exc))
             _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
             return False
         self._backoffs.pop(cleanup.id, None)
@@ -228,6 +228,14 @@ class Cleanups:
         if (provider := self._keys.cleanup(cleanup.configuration)) is None:
             return None
         return provider.leftovers(configuration, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
+
+    def _failed(self) -> list[PendingCleanup]:
+        failed = (each for each in self._log.state.cleanups if self._error(each))
+        return sorted(failed, key=lambda each: -self._backoffs[each.id].lasted)
+
+    def _reason(self, cleanup: PendingCleanup) -> str:
+        remedy = f"to abandon it, run `caserver connect ca cleanup forget {cleanup.id}`"
+        return f"cleanup {cleanup.id} failed and will be retried: {self._error(cleanup)}; {remedy}"
 
     def _error(self, cleanup: PendingCleanup) -> str:
         backoff = self._backoffs.get(cleanup.id)

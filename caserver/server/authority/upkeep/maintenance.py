@@ -18,7 +18,6 @@ from caserver.common.backoff import Backoff, RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, Corrupt
-from caserver.health.codes import GRACE
 from caserver.pki.certificates import describe
 from caserver.server.authority.access.future_tokens import FutureTokens
 from caserver.server.authority.ca_keys import CAKeys
@@ -26,7 +25,7 @@ from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.upkeep.cleanups import Cleanups
-from caserver.server.authority.upkeep.provider_health import ProviderHealth
+from caserver.server.authority.upkeep.provider_health import ProviderHealth, Symptom
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.operations.ca import RenewIntermediate, RotateRoot
 from caserver.server.raft.ports import Leadership
@@ -121,7 +120,7 @@ class Maintenance:
         self._guard = guard
         self._clock = clock
         self._future_tokens = FutureTokens(log, clock)
-        self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX, grace=GRACE)
+        self._renewing = RetryTimer(clock, RENEW_RETRY_MIN, RENEW_RETRY_MAX)
         self._rotating = RetryTimer(clock, ROTATE_RETRY_MIN, ROTATE_RETRY_MAX)
         self._reseal_again = RetryTimer(clock, RESEAL_RETRY, RESEAL_RETRY)
 
@@ -136,13 +135,20 @@ class Maintenance:
         found = (("IntermediateExpiring", self._renewing.error), ("RotationFailed", self._rotating.error))
         return (*(each for each in found if each[1]), *self._cleanups.problems)
 
+    @property
+    def symptoms(self) -> tuple[Symptom, ...]:
+        """Those ``problems`` whose severity depends on their age, each code once."""
+        renewal = Symptom("IntermediateExpiring", self._renewing.error, self._renewing.lasted)
+        return (renewal, *self._cleanups.symptoms) if renewal.reason else self._cleanups.symptoms
+
     async def run(self) -> None:
         """Run one step after another until cancelled."""
-        self._cleanups.begin_term()
+        self._cleanups.forget_attempts()
         self._future_tokens.search()
         try:
             await self._run_steps()
         finally:  # a follower knows no problems
+            self._cleanups.forget_attempts()
             self._renewing.reset()
             self._rotating.reset()
 
@@ -248,7 +254,7 @@ class Maintenance:
         backoff: RetryTimer,
         fate: Callable[[], str],
     ) -> bool:
-        """Replace a certificate if ``at`` has come. A lasting failure is shown as a problem until an attempt succeeds."""
+        """Replace a certificate if ``at`` has come. A failure is shown as a problem until an attempt succeeds."""
         if at is None or epoch_seconds(self._clock) < at:
             backoff.reset()
             return False
@@ -257,8 +263,8 @@ class Maintenance:
         try:
             return await self._rotation.replace_certificate(request)
         except (CaserverError, Corrupt) as exc:
-            backoff.failed(error := f"{fate()}: {exc}")
-            _log.warning("a certificate could not be replaced, it will be retried", error=error)
+            backoff.failed(f"{fate()}: {exc}")
+            _log.warning("a certificate could not be replaced, it will be retried", error=backoff.error)
             return False
 
     def _renewal_at(self, state: CAState) -> int | None:

@@ -477,17 +477,15 @@ class TestRenewal:
             assert node.authority.degraded == ()
 
     @pytest.mark.slow
-    async def test_a_renewal_that_meets_a_short_outage_is_no_problem(self) -> None:
+    async def test_a_renewal_that_meets_a_short_outage_is_repeated_within_seconds(self) -> None:
         node, server = scene(leaf_cert_ttl="1h")
         async with running(node):
             server.intermediate_life = timedelta(hours=10)
             await put(node, vault(LeafCertTTL="1h"))
             await node.clock.advance(4 * HOUR)
             server.down = ProviderUnavailable("asleep")
-            with capture_logs() as logs:
-                while not any("could not be renewed: asleep" in each.get("error", "") for each in logs):
-                    await node.clock.advance(5)
-            assert "IntermediateExpiring" not in dict(node.authority.degraded)
+            while "IntermediateExpiring" not in dict(node.authority.degraded):
+                await node.clock.advance(5)
             server.down = None
             await node.clock.advance(10)
             assert len(node.log.applied(SetIntermediate)) == 1

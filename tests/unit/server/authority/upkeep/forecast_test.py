@@ -6,7 +6,6 @@ import pytest
 
 from caserver.common.text.times import format_time
 from caserver.errors import ProviderUnavailable
-from caserver.health.codes import GRACE
 from caserver.server.authority.upkeep.forecast import NOTICES, fails_at, https_certificate, is_urgent, notice
 from caserver.server.operations.ca import Expiry
 from caserver.server.state.stored.commands import SetIntermediate
@@ -67,7 +66,7 @@ async def test_the_intermediate_is_renewed_when_the_forecast_says() -> None:
         server.down = ProviderUnavailable("asleep")
         await later(node, intermediate.act_at - clock.now().timestamp() - 10)
         assert node.authority.expiries[0].problem == ""
-        await node.clock.advance(20 + GRACE)
+        await node.clock.advance(20)
         (failed, _) = node.authority.expiries
         assert failed.problem.endswith("could not be renewed: asleep")
         assert fails_at(node.authority.expiries) == intermediate.expires_at
