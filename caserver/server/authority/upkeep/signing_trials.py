@@ -167,25 +167,27 @@ class SigningTrials:
     async def _as_leader(self, subject: _Subject) -> TrialResult:
         issuer = self._keys.issuer(self._log.state)
         try:
-            if obstacle := self._obstacle(issuer):
-                return TrialResult(unchecked=obstacle, try_again_in=RETRY)
-            if self._reach.problem:  # it repeats its own signature, and reports the cause
-                return TrialResult(try_again_in=LATE_RETRY)
-            return await issuer.provider.run_trial(partial(self._sign, issuer))
+            return self._obstacle(issuer) or await issuer.provider.run_trial(partial(self._sign, issuer))
         finally:
             self._keep(subject, issuer)
 
-    def _obstacle(self, issuer: Issuer) -> str:
-        """Return why the leader's trial must wait; empty if it can run. This costs no request to the provider.
+    def _obstacle(self, issuer: Issuer) -> TrialResult | None:
+        """Return why the leader's trial must wait; None if it can run. This costs no request to the provider.
 
-        Each obstacle can end at any moment without an event. That includes an expiry, because the clock may be set back.
+        Each obstacle can end without an event. An expiry ends if the clock is set back, which is then doubted for a minute.
         """
         now = epoch_seconds(self._clock)
         if self._guard.fault() or now < issuer.not_before:
-            return "the clock of this server may be wrong"
+            return TrialResult(unchecked="the clock of this server may be wrong", try_again_in=RETRY)
         if now >= issuer.not_after:
-            return "the issuing certificate has expired"
-        return "" if self._reach.problem or self._reach.key_made_ago else "the device is making a key"
+            return TrialResult(unchecked="the issuing certificate has expired", try_again_in=LATE_RETRY)
+        if self._reach.problem:  # it repeats its own signature, and reports the cause
+            return TrialResult(try_again_in=LATE_RETRY)
+        return (
+            None
+            if self._reach.key_made_ago
+            else TrialResult(unchecked="the device is making a key", try_again_in=RETRY)
+        )
 
     async def _as_follower(self, subject: _Subject) -> TrialResult:
         if self._kept is not None and self._kept[0] == subject:

@@ -10,6 +10,7 @@ import pytest
 from caserver.errors import CaserverError, ProviderRefused, ProviderUnavailable
 from caserver.server.authority.clock_guard import STEADY
 from caserver.server.authority.upkeep.provider_health import Ability
+from caserver.server.authority.upkeep.signing_trials import LATE_RETRY
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl
@@ -171,5 +172,5 @@ async def test_an_issuer_that_has_expired_only_by_a_wrong_clock_is_tried_after_t
         await node.clock.advance(STEADY + 2)
         assert (await node.authority.try_signing()).unchecked == "the issuing certificate has expired"
         node.clock.set_wall(-ahead)
-        await node.clock.advance(STEADY + 5)
+        await node.clock.advance(LATE_RETRY + STEADY + 5)  # the next trial notices the jump
         assert node.authority.ability == ABLE
