@@ -21,39 +21,23 @@ if TYPE_CHECKING:
     from tests.testkit.programs.vault import VaultLab
     from tests.testkit.programs.vault_cluster import Balancer, VaultCluster
 
+# The slowest files of `scripts/test slow`, which prints them.
 LONGEST = (
-    "fault/drill",
-    "fault/stolen_server",
-    "features/search/search",
-    "sim/simulator",
-    "fault/vault_errors",
-    "contract/server/providers/vault/rotation",
-    "e2e/production",
-    "e2e/packages",
-    "e2e/page",
-    "cluster/upgrade",
-    "fault/hsm_drill",
-    "fault/vault_kill",
-    "cluster/workload",
-    "cluster/join",
-    "e2e/fortnight",
-    "e2e/federation",
     "e2e/revocation",
-    "e2e/examples",
-    "e2e/from_consul",
-    "fault/hsm",
-    "fault/company_root",
-    "fault/soak",
-    "contract/server/api/fuzz",
-    "cluster/vault_load",
-    "e2e/bench",
-    "fault/torture",
-    "sim/years",
-    "cluster/shared_device",
-    "e2e/reverse_proxy",
+    "sim/mesh/mesh",
+    "cluster/rollback",
+    "cluster/release_samples",
+    "features/tls_secrets/evidence",
+    "fault/vault_errors",
     "contract/host/workload/once_check",
-    "contract/server/providers/providers",
+    "releases/outputs",
+    "fault/vault_kill",
+    "sim/simulator",
+    "fault/soak",
+    "e2e/check",
 )
+WAITING_TIERS = ("tests/cluster/", "tests/fault/", "tests/e2e/")  # their tests mostly wait for real servers
+WAITING_SHARE = 0.7  # of the run, after which all their files have begun
 
 # A failed assertion of these helpers shows its values, as in a test file. This must precede their import.
 for folder in ("api", "builders", "cli", "client", "host", "judges", "processes", "programs", "rigs"):
@@ -83,9 +67,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the longest files first, so that no worker ends long after the others."""
-    places = {f"tests/{name}_test.py": place for place, name in enumerate(LONGEST)}
-    items.sort(key=lambda item: places.get(item.nodeid.partition("::")[0], len(places)))
+    """Start the longest files first, so that no worker ends long after the others. Then let computing fill the waits."""
+    files = dict.fromkeys(item.nodeid.partition("::")[0] for item in items)
+    places = dict[str, float]()
+    for is_waiting, share in ((True, WAITING_SHARE), (False, 1)):
+        group = [file for file in files if file.startswith(WAITING_TIERS) == is_waiting]
+        places |= {file: share * number / len(group) for number, file in enumerate(group)}
+    places |= {f"tests/{name}_test.py": place for place, name in enumerate(LONGEST, -len(LONGEST))}
+    items.sort(key=lambda item: places[item.nodeid.partition("::")[0]])
 
 
 @pytest.hookimpl(wrapper=True)

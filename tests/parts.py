@@ -31,7 +31,9 @@ def add_options(parser: pytest.Parser) -> None:
 
 
 def _marks(item: pytest.Item) -> set[str]:
-    return {each.name for each in item.iter_markers()} & {"quick", "slow", "program", "story"}
+    found = {each.name for each in item.iter_markers()} & {"quick", "slow", "program", "story"}
+    is_exception = {each.name for each in item.own_markers} & found == {"quick"}  # also in a file of stories
+    return found - {"story"} if is_exception else found
 
 
 def parts(items: Sequence[pytest.Item]) -> Iterator[str]:

@@ -5,6 +5,8 @@ import re
 import subprocess
 from contextlib import ExitStack, contextmanager
 
+import pytest
+
 from tests.features.post_quantum.rig import key_of
 from tests.sim.mesh.verifiers import from_pem
 from tests.testkit.processes.cluster import (
@@ -18,6 +20,8 @@ from tests.testkit.processes.cluster import (
 from tests.testkit.processes.mixed_cluster import ROOTS, joined_agent, read, write
 from tests.testkit.processes.other_releases import V0_2, V0_3, installed
 from tests.testkit.programs.new_openssl import CASERVER, PYTHON, needs_new_openssl
+
+pytestmark = pytest.mark.story
 
 # For each line of its input, it shakes hands with itself, and prints the certificate.
 PROGRAM = """

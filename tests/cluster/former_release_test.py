@@ -43,6 +43,8 @@ from tests.testkit.processes.mixed_cluster import (
 from tests.testkit.processes.other_releases import V0_3, V0_4, installed
 from tests.testkit.rigs.nodes import operator_root
 
+pytestmark = pytest.mark.story
+
 
 @pytest.fixture(scope="module")
 def third():

@@ -16,7 +16,7 @@ from tests.testkit.processes.ca_changes import connect_ca, succeeded
 from tests.testkit.processes.cluster import SLOW_POLL, Cluster, wait_for
 from tests.testkit.programs import softhsm, tokens
 
-pytestmark = pytest.mark.program
+pytestmark = [pytest.mark.story, pytest.mark.program]
 
 IN_DEVICE = {"ca_provider": "pkcs11"}
 NEW_PIN = "new-4711"

@@ -70,6 +70,7 @@ def check_unfinished(new, old, oldest):
     assert "FAIL" not in cli(old, "connect ca doctor") + cli(new, "connect ca doctor", program=oldest)
 
 
+@pytest.mark.story
 def test_a_cluster_of_the_oldest_release_is_upgraded_under_traffic(tmp_path, oldest):
     connect = {"ca_config": {"csr_max_per_second": 0}}
     with Cluster(tmp_path, connect=connect, settings={"acl": ACL_SETTINGS}) as cluster, ExitStack() as stack:
@@ -112,6 +113,7 @@ def test_a_cluster_of_the_oldest_release_is_upgraded_under_traffic(tmp_path, old
         assert not [node.name for node in cluster if "differs" in node.log or "Traceback" in node.log]
 
 
+@pytest.mark.story
 def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_releases(tmp_path, second):
     connect, services = {"ca_config": {"csr_max_per_second": 0}}, [tmp_path / name / "files" for name in ("old", "new")]
     secret, settings = keygen(), {"acl": ACL_SETTINGS}
@@ -162,6 +164,7 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
         assert write(node, "/v1/connect/ca/csr").json()["CSR"] == csr
 
 
+@pytest.mark.story
 def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp_path, second, vault_server):
     config = {"address": vault_server.address, "token": vault_server.token}
     config |= {"root_pki_path": unique("root"), "intermediate_pki_path": unique("leaves")}
@@ -201,6 +204,7 @@ def test_agents_of_both_releases_get_granted_names_from_vault_without_a_loop(tmp
         assert (held("old"), held("new").names) == (old, new.names)
 
 
+@pytest.mark.story
 def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path, second):
     state = tmp_path / "state"
 
@@ -224,6 +228,7 @@ def test_an_agent_that_is_upgraded_after_a_restore_keeps_the_lost_root(tmp_path,
             assert [each in (tmp_path / "db/files/roots.pem").read_text() for each in both] == [True, True]
 
 
+@pytest.mark.story
 def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, oldest):
     with Cluster(tmp_path, ("ca1", "ca2", "ca3")) as cluster:  # as in the guide
         n1, n2, n3 = cluster
@@ -262,6 +267,7 @@ def test_backups_and_the_oldest_release_before_and_after_the_finish(tmp_path, ol
         wait_for("the end of the conflict", lambda: both not in str(read(n2, "/v1/status/ready")) or None)
 
 
+@pytest.mark.story
 def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path, oldest):
     with Cluster(tmp_path, connect=CONNECT, settings=LONG_TIMEOUTS) as cluster:
         n1, n2, n3 = cluster

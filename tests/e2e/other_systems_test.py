@@ -21,6 +21,8 @@ from tests.testkit.processes import other_system
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.trials.command_site import command_site
 
+pytestmark = pytest.mark.story
+
 SEAL = "-seal-with=rev -open-with=rev"
 # After "!" stands a part of the message of a command that must fail.
 EVERYWHERE = """

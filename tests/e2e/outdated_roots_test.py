@@ -15,7 +15,10 @@ from tests.testkit.processes.cluster import LOOPBACK, Cluster, run_cli
 from tests.testkit.programs import units
 from tests.testkit.programs.examples import ANY_SERVICE, Machine, run_nginx, run_postgresql
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users")
+pytestmark = [
+    pytest.mark.story,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can start programs as their own users"),
+]
 
 
 @pytest.mark.parametrize(

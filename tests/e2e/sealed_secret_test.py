@@ -18,7 +18,7 @@ from tests.testkit.processes.cluster import Cluster, run_cli, wait_for
 from tests.testkit.processes.sealed import FLAGS, SealedSite, sealed_site
 from tests.testkit.programs.transit import Transit
 
-pytestmark = [pytest.mark.slow, pytest.mark.program]
+pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
 LEAF = "/v1/agent/connect/ca/leaf/"
 

@@ -11,6 +11,8 @@ from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import ROOT
 from tests.testkit.seeds import seeded
 
+pytestmark = pytest.mark.story
+
 FAULTS: tuple[str, ...] = (
     "isolate-leader",
     "mute-leader",

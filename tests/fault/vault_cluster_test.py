@@ -12,6 +12,8 @@ from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault_cluster import Balancer, VaultCluster, wait_serving
 from tests.testkit.trials.vault_cluster import SIGNS_WITHIN, fail_over, failed_leaves, move, move_and_renew
 
+pytestmark = pytest.mark.story
+
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:

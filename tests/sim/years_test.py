@@ -18,7 +18,7 @@ UNUSUAL = {
 }
 
 
-@pytest.mark.timeout(900)  # it computes for most of a minute, and a busy machine needs many
+@pytest.mark.story
 async def test_eleven_years_with_a_provider_that_fails_now_and_then() -> None:
     life = await live(11, {}, seed=seeded(1))
 

@@ -73,6 +73,15 @@ def test_each_test_is_in_one_part(tmp_path, options, expected):
     } == expected
 
 
+@pytest.mark.slow
+def test_a_file_of_stories_can_have_a_quick_test(tmp_path):
+    sample = "import pytest\npytestmark = pytest.mark.story\ndef test_long(): pass\n@pytest.mark.quick\ndef test_short(): pass"
+
+    printed = printed_by_pytest(tmp_path, {"a_test.py": sample}, "--co", "--part=quick")
+
+    assert re.findall(r"::(\w+)", printed) == ["test_short"]
+
+
 def test_each_part_runs_in_one_job_and_no_skip_passes():
     jobs = (ROOT / ".ci/run").read_text() + (WORKFLOWS / "stories.yml").read_text()
 

@@ -13,7 +13,9 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.features.search", description=__doc__)
     parser.add_argument("--situation", action="append", choices=SITUATIONS, help="by default, all of them")
     parser.add_argument("--story", help="begin after these events, with commas between them, and try all events")
-    parser.add_argument("--deeper", type=int, default=0, help="events beyond the slow tests, or beyond the story")
+    parser.add_argument(
+        "--deeper", type=int, default=0, help="events beyond the depth of the tests, or beyond the story"
+    )
     options = parser.parse_args()
     situations = {name: SITUATIONS[name] for name in options.situation or SITUATIONS}
     if options.story is not None:

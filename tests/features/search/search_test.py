@@ -18,7 +18,7 @@ async def test_no_short_story_breaks_a_rule(name):
     assert not search.faults, search.report()
 
 
-@pytest.mark.slow
+@pytest.mark.story
 @pytest.mark.parametrize("name", [name for name, situation in SITUATIONS.items() if situation.slow > situation.quick])
 async def test_no_longer_story_breaks_a_rule(name):
     search = await Search(SITUATIONS[name]).run(SITUATIONS[name].slow)

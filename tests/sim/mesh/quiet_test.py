@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from tests.sim.mesh.clocks import HOUR
 from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.presence import SHOWN_WITHIN
@@ -58,6 +60,7 @@ def test_an_agent_leaves_a_server_that_hangs_between_two_signs_within_45_seconds
     run(story)
 
 
+@pytest.mark.story
 def test_an_hour_after_a_rolling_restart_each_agent_is_back_at_its_server():
     def story(world: World) -> None:
         def places():

@@ -11,7 +11,7 @@ from tests.testkit.processes.cluster import Cluster
 from tests.testkit.seeds import seeded
 from tests.testkit.traffic.fuzz import fuzz
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.story, pytest.mark.slow]
 
 EXAMPLES = 15
 

@@ -43,10 +43,10 @@ def programs(*kinds: str) -> tuple[str, ...]:
 
 
 def case(*values: str):
-    """Mark a case that needs a program that does not come with the Python packages."""
-    return pytest.param(
-        *values, marks=[pytest.mark.program] if {"pkcs11", "hashicorp", *OTHER_MODULES} & {*values} else []
-    )
+    """Mark a case that needs a further program. The repetitions with a second program of the same kind run daily."""
+    if {"hashicorp", *OTHER_MODULES} & {*values}:
+        return pytest.param(*values, marks=pytest.mark.story)
+    return pytest.param(*values, marks=[pytest.mark.program] if "pkcs11" in values else [])
 
 
 def in_a_cluster(*kinds: str) -> list:
