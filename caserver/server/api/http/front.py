@@ -78,7 +78,7 @@ class Front:
         self.unauthenticated = SlowReaders()
         self.ended = asyncio.Event()  # a connection has ended
         self._due: dict[Connection, None] = {}
-        self.last_read = 0  # ``id`` of a connection, which must not stay in memory for this
+        self.last_read: object = None  # the mark of a connection, which must not stay in memory for this
 
     def serve_soon(self, connection: Connection) -> None:
         """Begin the next request of a connection in the next turn of the event loop."""
@@ -137,6 +137,7 @@ class Connection(asyncio.BufferedProtocol):
         self.has_eof = False  # the client sends nothing more; it may still read, or be gone
         self.front = front
         self._loop = asyncio.get_running_loop()
+        self._mark = object()  # a later connection could get the same ``id``
         self._incoming = Incoming()
         self._is_blocked = False  # the current request waits for a change
         self._ack_timeout = 0.0  # seconds, as set in the socket
@@ -165,12 +166,12 @@ class Connection(asyncio.BufferedProtocol):
                 self.transport.pause_reading()
             return
         self._incoming.waiting += self.front.piece[:nbytes]
-        if self.front.last_read == id(self) and self.request is None:  # nobody else sends, so no group would form
+        if self.front.last_read is self._mark and self.request is None:  # nobody else sends, so no group would form
             for _ in self.serve():
                 pass
             self._regulate()
         else:
-            self.front.last_read = id(self)
+            self.front.last_read = self._mark
             self._advance()
 
     def eof_received(self) -> bool:
