@@ -182,7 +182,8 @@ class Revocations:
             raise NotFound("this cluster has had no revocation")
         report = (await (self._recent_look() if request.counts else self._awaited_look())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
-        fault = plans.obstacle(self._log.state, epoch_seconds(self._clock)) or fault
+        going = plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
+        fault = plans.obstacle(self._log.state, going) or fault
         return replace(report, details=report.details and replace(report.details, fault=fault))
 
     def _kept_look(self) -> Look | None:

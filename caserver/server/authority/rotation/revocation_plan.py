@@ -178,9 +178,8 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
     return sorted(leaving(state, revoked_roots(state), now), key=lambda root: -root.epoch)
 
 
-def obstacle(state: CAState, now: int) -> str:
+def obstacle(state: CAState, going: list[CARoot]) -> str:
     """Return why no step may be taken: it would bar a root that only an operator may give up. Empty if there is none."""
-    going = roots_to_go(state, now)
     for root in (each for each in going if _must_stay(state, each)):
         rotate = "caserver connect ca rotate, and then " if any(each.active for each in going) else ""
         return (
@@ -192,9 +191,10 @@ def obstacle(state: CAState, now: int) -> str:
 
 def roots_to_remove(state: CAState, now: int) -> list[CARoot]:
     """Return ``roots_to_go`` for a step or a plan; Conflict if there is an ``obstacle``."""
-    if reason := obstacle(state, now):
+    going = roots_to_go(state, now)
+    if reason := obstacle(state, going):
         raise Conflict(reason)
-    return roots_to_go(state, now)
+    return going
 
 
 def root_changes(state: CAState, gone: list[CARoot]) -> list[RotateRoot | DistrustRoot]:

@@ -183,11 +183,9 @@ class SigningTrials:
             return TrialResult(unchecked="the issuing certificate has expired", try_again_in=LATE_RETRY)
         if self._reach.problem:  # it repeats its own signature, and reports the cause
             return TrialResult(try_again_in=LATE_RETRY)
-        return (
-            None
-            if self._reach.key_made_ago
-            else TrialResult(unchecked="the device is making a key", try_again_in=RETRY)
-        )
+        if not self._reach.key_made_ago:
+            return TrialResult(unchecked="the device is making a key", try_again_in=RETRY)
+        return None
 
     async def _as_follower(self, subject: _Subject) -> TrialResult:
         if self._kept is not None and self._kept[0] == subject:
