@@ -77,7 +77,7 @@ def test_servers_that_stopped_at_different_entries_continue(sample, tmp_path):
     acl.write_text('acl { enabled = true default_policy = "deny" }')
     with Cluster(tmp_path, secret=sample.secret) as cluster:
         for node in cluster:
-            shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+            sample.copy_data(node.name, node.data_dir)
             assert main(["operator", "migrate", f"-config-file={node.config_file}", f"-config-file={acl}"], {}) == 0
 
         for node in cluster.start_ready():
@@ -142,7 +142,7 @@ def test_replaced_servers_continue_with_their_removals_hosts_and_csr(sample, tmp
     assert {json.loads(sample.files(name)["node.json"])["format"] for name in sample.names} == {3, 4}
     with with_https(sample, tmp_path, sample.names, port) as cluster:
         for node in cluster:
-            shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+            sample.copy_data(node.name, node.data_dir)
         for node in cluster.start_ready():
             assert_signs_with_acls(node, sample)
         cluster.wait_listed()
@@ -161,7 +161,7 @@ def test_replaced_servers_continue_with_their_removals_hosts_and_csr(sample, tmp
 def test_a_removed_server_stays_removed(sample, tmp_path):
     with Cluster(tmp_path, secret=sample.secret) as cluster:
         node = cluster.node("n2")
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start(node)
 
         node.exit_code()
@@ -193,7 +193,7 @@ def test_a_server_and_its_host_continue_with_grants_partners_and_revocations(sam
     with with_https(sample, tmp_path, sample.names, port) as cluster, socket.socket() as absent_partner:
         absent_partner.bind((address_of(PARTNER), PARTNER_PORT))
         (node,) = cluster
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         assert_signs_with_acls(node, sample)
 
@@ -229,7 +229,7 @@ def test_a_server_continues_with_its_keys_in_a_device(sample, tmp_path):
     with Cluster(tmp_path, sample.names) as cluster:
         (node,) = cluster
         hsm.attach(cluster)
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         assert_signs_with_acls(node, sample)
 
@@ -260,7 +260,7 @@ def test_a_server_opens_its_sealed_secret_and_continues_with_machines_and_bars(s
     with Cluster(tmp_path, sample.names, settings=settings) as cluster:
         (node,) = cluster
         node.extra = [f"-https-port={port}"]
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         assert_signs_with_acls(node, sample)
 
@@ -279,7 +279,7 @@ def test_a_host_that_has_missed_a_withdrawal_drops_the_root_after_the_upgrade(sa
     host = tmp_path / "host"
     with with_https(sample, tmp_path, sample.names, port) as cluster:
         (node,) = cluster
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         assert node.put("/v1/operator/upgrade/finish", token=MANAGEMENT).status == 200
 
@@ -293,7 +293,7 @@ def test_a_host_that_has_missed_a_withdrawal_drops_the_root_after_the_upgrade(sa
 def test_a_server_continues_with_its_mldsa_root(sample: Sample, tmp_path: Path) -> None:
     with Cluster(tmp_path, sample.names) as cluster:
         (node,) = cluster
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
 
         assert_signs_with_acls(node, sample)
@@ -315,7 +315,7 @@ def test_a_revocation_waits_for_the_same_holders_while_their_leaves_are_valid(sa
     with Cluster(tmp_path, sample.names) as cluster:
         (node,) = cluster
         node.prefix, node.environ = ["env"], sample.clock(tmp_path)
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         wait_for("known presences", lambda: not read(node, REVOCATION)["Blockers"]["Unsure"] or None, poll=SLOW_POLL)
 
@@ -329,7 +329,7 @@ def test_a_revocation_waits_for_the_same_holders_while_their_leaves_are_valid(sa
 def test_the_leader_finishes_a_revocation_whose_holders_have_expired(sample: Sample, tmp_path: Path) -> None:
     with with_https(sample, tmp_path, sample.names, *free_ports(1)) as cluster:
         (node,) = cluster
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
 
         wait_for("the withdrawal", lambda: len(read(node, ROOTS)["Roots"]) == 1 or None, poll=SLOW_POLL)
@@ -344,7 +344,7 @@ def test_the_leader_finishes_a_revocation_whose_holders_have_expired(sample: Sam
 def test_a_cluster_still_equals_its_mesh_file_and_its_exports(sample: Sample, tmp_path: Path) -> None:
     with Cluster(tmp_path, sample.names) as cluster:
         (node,) = cluster
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
 
         for arguments in ("written.hcl", "exported.hcl -prune", "exported.json -prune"):

@@ -1,4 +1,4 @@
-"""The latest release has the highest cluster level of this one, so an upgrade from it can be undone at any time."""
+"""The latest release has the highest cluster level of this one, so an upgrade from it can be undone, also after its finish."""
 
 from contextlib import ExitStack
 from pathlib import Path

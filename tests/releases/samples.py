@@ -45,6 +45,10 @@ class Sample:
     def __str__(self) -> str:
         return str(self.path.relative_to(FOLDER))
 
+    def copy_data(self, name: str, data_dir: Path) -> None:
+        """Give a server the stored data directory of that name."""
+        shutil.copytree(self.path / name, data_dir).chmod(0o700)
+
     def files(self, node: str) -> dict[str, bytes]:
         return {file.name: file.read_bytes() for file in (self.path / node).iterdir()}
 
