@@ -2,7 +2,6 @@
 
 import json
 import re
-import shutil
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
@@ -36,7 +35,8 @@ def create(kubernetes: APIServer, path: str, stored: dict[str, Any]) -> None:
 
 
 def memory_of(lease: dict[str, Any]) -> dict[str, Any]:
-    return json.loads(lease["metadata"]["annotations"][ANNOTATION])
+    memory = json.loads(lease["metadata"]["annotations"][ANNOTATION])
+    return memory | {"roots": sorted(memory["roots"])}  # a set, whose order depends on the hash seed
 
 
 @contextmanager
@@ -48,7 +48,7 @@ def taken_over(sample: Sample, directory: Path) -> Iterator[tuple[Node, APIServe
         cluster = stack.enter_context(Cluster(directory, sample.names))
         (node,) = cluster
         node.prefix = ["env"]  # a new process, because the clock may be moved
-        shutil.copytree(sample.path / node.name, node.data_dir).chmod(0o700)
+        sample.copy_data(node.name, node.data_dir)
         cluster.start_ready()
         kubernetes = stack.enter_context(lasting_api_server(directory / "kubernetes"))
         grant(kubernetes, blocks)
