@@ -106,7 +106,9 @@ def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tm
         admin(started(cluster), "operator", "keyring", "https-ca", f"-out={ca_file}")
         for each in (running, late, absent):
             assert join(invited(cluster, each.with_suffix(".join")), each / "state")
+        joined_at = int(time.time())  # servers compare a login with the arrival of a secret in whole seconds
         with host(running), host(with_file, *by_file) as following:
+            wait_for("the next second", lambda: int(time.time()) > joined_at or None)
             roll(cluster, Load(cluster), old, new)
             roll(cluster, Load(cluster), new, old)
             with host(late):
