@@ -20,11 +20,11 @@ from caserver.server.holders.attendance import reader_of
 @asynccontextmanager
 async def attending(node: NodeView, call: Call, service: str = "") -> AsyncIterator[None]:
     """Count the caller of a blocking query as connected during the block. With ``service``, it waits for that cached leaf."""
-    if not (holder := await _holder(node, call) if call.options.index else ""):
+    given = call.options.flags.get(REPORTER, "")
+    reporter = given if ANNOUNCED.fullmatch(given) and not service else ""
+    if not (holder := await _holder(node, call, reporter) if call.options.index else ""):
         yield
         return
-    given = call.options.flags.get(REPORTER, "")
-    reporter = given if ANNOUNCED.fullmatch(given) else ""
     if service:
         check_service_name(service)  # a name that is not valid UTF-8 can be neither sent nor stored
         reporter = reader_of(service)
@@ -57,12 +57,12 @@ def asking_for_report(roots: Reply) -> Reply:
     return replace(roots, headers=headers | {HEADER: "invalid-token"}, is_shared=False)
 
 
-async def _holder(node: NodeView, call: Call) -> str:
-    """Return nothing for a caller that can be no holder. Everybody may read the roots, and must not fill the table."""
+async def _holder(node: NodeView, call: Call, reporter: str) -> str:
+    """Return nothing for a caller that can be no holder, unless it is a known agent that has lost its token."""
     if call.options.token and node.gate.is_valid(call.options.token) is False:
         await refresh(node, call.options)  # this server may lack the latest login, and the query may last half an hour
     if node.gate.is_valid(call.options.token) is False and not node.gate.allows(call.caller(node), SERVICE_WRITE):
-        return ""
+        return node.receipts.presence.unrecognized(call.places(node), reporter) if reporter else ""
     try:
         return call.holder(node)
     except InvalidQuery:  # a read of the roots has always ignored this parameter

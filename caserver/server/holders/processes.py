@@ -14,12 +14,12 @@ from caserver.server.holders.attendance import LINGER, Attendance, reader_of
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
-from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
+from caserver.server.holders.identity import UNKNOWN, Holder, read_holder, unrecognized_at
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import LostReport, Note, Reported, note_of
+from caserver.server.holders.reported import GRACE, LostReport, Note, Reported, note_of
 from caserver.server.state.stored.model import CAState
 
 _SINGLE_RUN = "-once"  # enters the IDs of stored skips and dismissals
@@ -98,6 +98,8 @@ class Processes:
         if served_at > report.at:
             contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
+        if calls := self.sightings.named.get((unrecognized_at(caller.place), reporter)):
+            process = self._without_token(process, report, calls)
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
@@ -130,16 +132,32 @@ class Processes:
     def _process(
         self, holder: Holder, reporter: str, last: Reported | Receipt, sighting: Sighting, *, is_listed: bool = False
     ) -> Process:
-        """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
         report = last if isinstance(last, Reported) else None
         if sighting.presence is Presence.CONNECTED:
             return Process(report, sighting, is_listed=is_listed)
         name = process_id(holder, reporter)
-        dismissal = self._state.dismissed and self._state.dismissed.get(name)
-        if dismissal and sighting.called_at <= dismissal.at:
+        if self._is_dismissed(name, sighting):
             sighting = replace(sighting, presence=Presence.GONE)
         failure = self._failures.after(last, sighting)
         return Process(report, sighting, name, is_listed=is_listed, stored_failure=failure)
+
+    def _is_dismissed(self, name: str, sighting: Sighting) -> bool:
+        """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
+        dismissal = (self._state.dismissed or {}).get(name)
+        return dismissal is not None and sighting.called_at <= dismissal.at
+
+    def _without_token(self, process: Process, report: Reported, calls: Sighting) -> Process:
+        """Let an agent fail that keeps calling without a valid token, as with a wrong clock: a skip would cut it off.
+
+        Such calls prove no identity. So they neither connect a process nor end its dismissal.
+        """
+        if not process.id or calls.presence is Presence.AWAY or self._is_dismissed(process.id, process.sighting):
+            return process
+        self.is_fleeting = True
+        if calls.presence is Presence.UNKNOWN or abs(self._now - calls.called_at) < GRACE:  # it may yet log in
+            return replace(process, sighting=replace(process.sighting, presence=Presence.UNKNOWN))
+        failure = replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now)
+        return replace(process, report=failure, sighting=replace(process.sighting, presence=Presence.AWAY))
 
     def _without_grant(self, process: Process, report: Reported) -> Process:
         """Let a running service fail whose host has lost the grant: a change would break it.

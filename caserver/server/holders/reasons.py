@@ -21,6 +21,7 @@ class Reason(StrEnum):
     PARTNER = "Partner"
     PARTNER_FILE = "PartnerFile"
     NO_GRANT = "NoGrant"
+    NO_TOKEN = "NoToken"  # noqa: S105 - a code
     # Why a holder will block a change, although it is not behind yet.
     AWAY = "Away"
     DENIED = "Denied"
@@ -102,6 +103,10 @@ WORDS: Mapping[str, tuple[str, str]] = {
         "its agent serves this service, but its host lacks the grant",
         "grant all its services with `caserver hosts update`, or remove the service from its agent",
     ),
+    Reason.NO_TOKEN: (
+        "its agent runs, but has no valid token",
+        f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}",
+    ),
     Reason.AWAY: (
         "it is out of contact, and its program may still run",
         f"start its agent, or repeat the command that got its leaf; {_DISMISS}",
@@ -134,7 +139,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.OLDER_AGENT: ("its agent does not say whether it has seen the program", f"upgrade the agent, or {_LOOK}"),
     Reason.NO_REPORTS: ("it cannot report which roots it uses", _LOOK),
 }
-FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT}) - PATIENT
+FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT, Reason.NO_TOKEN}) - PATIENT
 USUAL = frozenset(
     {Reason.MOVING, Reason.DELIVERED, Reason.WRITTEN, Reason.OLDER_AGENT, Reason.NO_REPORTS}
 )  # come late in lists

@@ -164,7 +164,7 @@ class RunningCount:
         """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
         for record in contacts:
             holder = read_holder(record.holder)
-            if record.left_at or holder.owner in self._accounts:
+            if record.left_at or holder.kind is Kind.OTHER or holder.owner in self._accounts:  # OTHER: without a token
                 return True
             if holder.host_id:
                 self.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)

@@ -35,13 +35,13 @@ class PresenceWitness:
         self.expects_faults = False  # unlike ``World.has_faults``, also while the first fault begins
 
     def can_call(self, host: Host) -> bool:
-        """Whether an agent runs, and no fault of its own keeps it from the servers."""
+        """Whether an agent runs, and no fault of its own keeps it from the servers. It may lack a valid token."""
         world = self._world
         rejects_https = world.plan.checks_https_dates and (host.clock.error or world.has_wrong_servers())
         refuses_roots = world.loop.lived < self._refused_at.get(host, -inf) + _PAUSE  # then it sends no token
         is_hindered = host.uplink.is_cut or host.uplink.loss or rejects_https or refuses_roots
         has_started = host.agent is not None and world.loop.lived > host.changed_at + _CONNECTING
-        return has_started and self._is_admitted(host) and not (is_hindered or self._is_locked_out(host))
+        return has_started and self._is_admitted(host) and not is_hindered
 
     def _is_locked_out(self, host: Host) -> bool:
         """Whether a wrong clock keeps a host from logging in, and the servers accept none of its tokens."""
@@ -77,7 +77,8 @@ class PresenceWitness:
         world = self._world
         if not world.witness.is_calm and (world.has_faults or self.expects_faults):
             return []
-        return [host for host in world.hosts if self.can_call(host) and not self._has_slept(host)]
+        calling = filter(self.can_call, world.hosts)
+        return [host for host in calling if not (self._is_locked_out(host) or self._has_slept(host))]
 
     def _has_slept(self, host: Host) -> bool:
         """Whether a skip may have stretched the pause between two of its queries to hours."""

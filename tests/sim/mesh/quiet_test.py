@@ -100,12 +100,32 @@ def test_an_agent_does_not_poll_while_its_command_runs():
     run(story)
 
 
-def test_an_agent_is_shown_as_connected_again_soon_after_a_wrong_clock_has_ended_its_token():
-    def set_clocks(world: World, error: float) -> None:
-        for server in world.cluster.servers.values():
-            server.clock.set(error)
-        world.cluster.refresh()
+def set_clocks(world: World, error: float) -> None:
+    for server in world.cluster.servers.values():
+        server.clock.set(error)
+    world.cluster.refresh()
 
+
+def test_no_running_host_can_be_skipped_while_the_clocks_of_all_servers_are_ahead():
+    async def look(world: World, surveys: list) -> None:
+        surveys.append(await world.cluster.leader.survey())
+
+    def story(world: World) -> None:
+        set_clocks(world, 2 * HOUR)
+        for host in world.hosts:
+            host.servers.move_on()  # as at the end of its query
+        world._wait(50)  # after a minute, the servers would trust their clocks
+        world.spawn(world.cluster.leader.process, look(world, surveys := []))
+        world._wait(1)
+
+        assert [each.presence == "connected" for each in surveys[0].census.hosts.values()] == [False, False]
+        assert not [each for each in surveys[0].evidence.away if each.host_id and each.is_skippable]
+        set_clocks(world, 0)
+
+    run(story)
+
+
+def test_an_agent_is_shown_as_connected_again_soon_after_a_wrong_clock_has_ended_its_token():
     def story(world: World) -> None:
         set_clocks(world, 2 * HOUR)
         host = world.hosts[0]
