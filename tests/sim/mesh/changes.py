@@ -251,6 +251,7 @@ def _copied(world: World, services: list[str]) -> tuple[Host, Host]:
     original = world.chance.choice([each for each in world.hosts if each.kind == "joined"])
     copy = Host(world, f"copy{len(world.copies)}-of-{original}", "joined", services or original.services)
     copy.take_disk(original.disk)
+    world.cluster.losses.shared_keys.add(original.id)
     copy.given |= original.given
     world.copies.append(copy)
     return original, copy

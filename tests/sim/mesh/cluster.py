@@ -6,7 +6,6 @@ import asyncio
 import io
 from collections.abc import Callable
 from functools import cache
-from itertools import zip_longest
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -36,9 +35,10 @@ from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, PRESENCE_LEVEL
-from caserver.server.state.stored.model import CAState, HeldBatch
+from caserver.server.state.stored.model import CAState
 from tests.sim.loop import Process
 from tests.sim.mesh.clocks import MachineClock
+from tests.sim.mesh.unknown_holders import Losses
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
@@ -86,7 +86,7 @@ class Cluster:
         self.leader: Server | None = None
         self.term = 0
         self.changed_at = 0.0  # of the processes, links or clocks; as ``MeshLoop.lived``
-        self.unrecorded = set[tuple[str, int]]()  # service and end of each leaf whose holder no server can know
+        self.losses = Losses(world.loop)
 
     @property
     def linked(self) -> list[Server]:
@@ -123,7 +123,9 @@ class Cluster:
         return True
 
     def commit(self, command: Any) -> Any:
+        before = self.machine.state
         result = self.machine.apply(self.machine.encode(self._world.parts.command(command)))
+        self.losses.committed(before, self.machine.state)
         self._world.witness.committed(command)
         self._world.revocations.committed(command)
         for each in self.linked:
@@ -137,14 +139,6 @@ class Cluster:
             each.kill()
         for each in running:
             each.start()
-
-    def lose_records(self) -> None:
-        """Note the leaves for which the ledger names no holder: those of pods and caches, and all from below level 4."""
-        for hour in self.machine.state.ledger.hours.values():
-            for batch in hour.batches.values():
-                holders = batch.holders if isinstance(batch, HeldBatch) else ()
-                unnamed = (service for service, holder in zip_longest(batch.services, holders) if not holder)
-                self.unrecorded.update((service, batch.not_after) for service in unnamed)
 
     def begin_anew(self, snapshot: bytes) -> None:
         """Replace all servers by new ones that start with ``-restore``."""
@@ -189,7 +183,7 @@ class Server:
         world, level = self._world, self._cluster.machine.state.level
         has_peer = level >= SHARED_FROM and any(each.runs for each in self._cluster.servers.values())
         if not (has_peer or (level >= PRESENCE_LEVEL and self.disk is self._former_disk)):
-            self._cluster.lose_records()
+            self._cluster.losses.lose_records()
         self._former_disk = self.disk
         self.process = world.process(self.name)
         self.clock.boot()
@@ -235,11 +229,12 @@ class Server:
                 each.abort()
             self._world.kill(self.process)
             self.process = None
+            self._cluster.losses.fail_server()
             self._cluster.refresh()
 
-    async def survey(self) -> Survey:
+    async def survey(self, *, exact: bool = False) -> Survey:
         """Return the holders as the commands and the page get them from this server."""
-        return await self._server.node.surveyor.current()
+        return await self._server.node.surveyor.current(exact=exact)
 
     def accept(self) -> Connection:
         return Connection(self._front, self._entrance)

@@ -161,6 +161,7 @@ def older_disk(world: World) -> Iterator[None]:
     host.kill()
     image, host.id = world.chance.choice(host.images)
     host.take_disk(image)
+    world.cluster.losses.shared_keys.add(host.id)
     host.start()
     world.chores.append(world.operator.compare_hosts)  # its key may be that of a deleted host
     yield

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -15,17 +15,19 @@ from caserver.health.codes import UPKEEP_CODES, has_grace
 from caserver.health.trials import SIGNING
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
+from caserver.server.state.views.hosts import host_title
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink
 from tests.sim.mesh.revocations import Result
+from tests.sim.mesh.threads import block
+from tests.sim.mesh.unknown_holders import Unknown, unknown_under
 
 if TYPE_CHECKING:
     from tests.sim.mesh.host import Host
     from tests.sim.mesh.world import World
 
 _SHORTENING = 7  # seconds between the two steps of ``withdraw``
-_UNKNOWN = re.compile(r"\(services: (.*?)(?: and \d+ more)?\)$")
 _CHECKS = "/v1/operator/checks"
 _COMMAND = re.compile(
     r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
@@ -174,31 +176,34 @@ class Operator:
         if not self._world.revocations.leader_finishes and (lost := self._lost_and_gone(result)):
             is_all = not result["Unknown"] and {each["Holder"] for each in result["Behind"]} == {*lost}
             return "a holder that a restore has lost cannot be dismissed below level 5" if is_all else ""
-        found = _UNKNOWN.search(result["Unknown"])
-        if found is None or result["Behind"]:
+        if result["Behind"] or not result["Unknown"]:
             return ""
-        services, causes = {*found[1].split(", ")}, []
-        for cause, explained in self._unknowable(result).items():
-            causes += [cause] if services & explained else []
-            services -= explained
-        return "" if services else "; ".join(causes)
+        return "; ".join(self._causes(result["RootIDs"]))
 
-    def _unknowable(self, result: Result) -> dict[str, set[str]]:
-        """Return the services whose holders the servers cannot know, by the cause."""
+    def _causes(self, root_ids: Collection[str]) -> list[str]:
+        """Return why the leader cannot know the holders under these roots. One without a cause fails the run."""
         world = self._world
-        copied = (each for each in world.hosts if each.id and f"the key of host {each.id}" in result["Unknown"])
-        return {
-            "a failed server has taken along who got a leaf from its cache": {"cached"},
-            "a host with a copied or older disk counts as several machines at one address": {
-                service for each in copied for service in each.services
-            },
-            "all servers have lost the records of leaves from below level 4": (
-                self._unrecorded() if world.plan.level < HOLDERS_LEVEL else set()
-            ),
-        }
+        server = world.cluster.leader or world.cluster.linked[0]
+        census = block(world.spawn(server.process, server.survey(exact=True))).census
+        unlisted = census.unlisted | census.under_active.unlisted
+        causes = {unknown: self._cause(unknown) for unknown in unknown_under(census, root_ids)}
+        unexplained = [unknown for unknown, cause in causes.items() if not cause]
+        unexplained += [unlisted[root_id] for root_id in root_ids if root_id in unlisted]
+        world.check("finishes", unexplained and f"revoke stops, and holders are unknown without a cause: {unexplained}")
+        return sorted({*causes.values()} - {""})
 
-    def _unrecorded(self) -> set[str]:
-        return {service for service, ends in self._world.cluster.unrecorded if ends > self._world.loop.wall}
+    def _cause(self, unknown: Unknown) -> str:
+        """Return why the servers cannot know the holder of a leaf; empty if they must."""
+        cluster, leaf = self._world.cluster, unknown.leaf
+        if unknown.shared_key:
+            hosts = filter(None, map(cluster.machine.state.acl.host, cluster.losses.shared_keys))
+            is_shared = unknown.shared_key in map(host_title, hosts)
+            return "a host with a copied or older disk counts as several machines at one address" if is_shared else ""
+        if leaf.service == "cached" and cluster.losses.has_failure_since(leaf):
+            return "a failed server has taken along who got a leaf from its cache"
+        if leaf in cluster.losses.below_level_4 and cluster.losses.is_unrecorded(leaf):
+            return "all servers have lost the records of leaves from below level 4"
+        return ""
 
     def back_up(self) -> None:
         self.backups.append(Backup(self.call("GET", "/v1/snapshot").body, frozenset(self._world.witness.withdrawn)))

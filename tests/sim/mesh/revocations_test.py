@@ -4,6 +4,7 @@ from functools import cache, partial
 
 import pytest
 
+from caserver.server.holders.records import Records
 from tests.sim.mesh import changes, liars
 from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.planted import OF_REVOKE
@@ -108,3 +109,36 @@ def test_revoke_finishes_without_force_after_a_restore():
     report = simulate(story(changes.restore_and_revoke))
 
     assert (report.violation, report.counts["revoke without -force succeeds"]) == ("", 1)
+
+
+def read_a_cache(world):
+    world.operator.call("GET", "/v1/agent/connect/ca/leaf/cached")
+
+
+def test_a_failed_server_excuses_the_unknown_readers_of_an_earlier_leaf():
+    def read_and_fail(world):
+        read_a_cache(world)
+        changes.lose_records_and_revoke(world)
+
+    report = simulate(story(read_and_fail))
+
+    assert report.violation == ""
+    assert report.counts["exempt: a failed server has taken along who got a leaf from its cache"]
+
+
+def test_a_failed_server_does_not_excuse_the_unknown_readers_of_a_later_leaf(monkeypatch):
+    def fail_and_read(world):
+        world.cluster.restart()
+        world.pass_time(40)
+        read_a_cache(world)
+        changes.revoke_service_without_force(world)
+
+    note = Records.note
+    monkeypatch.setattr(Records, "note", lambda *args, cached=False: cached or note(*args))
+    monkeypatch.setattr(Records, "note_cached", lambda *_, **__: None)
+    monkeypatch.setattr(Records, "note_dropped", lambda *_: None)
+
+    violation = simulate(story(fail_and_read)).violation
+
+    assert violation.startswith("finishes: revoke stops, and holders are unknown without a cause")
+    assert "service='cached'" in violation

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from caserver.common.pod_times import PROJECTION
 from tests.sim.mesh.operator import Operator
 from tests.sim.mesh.revocations import Result
+from tests.sim.mesh.unknown_holders import Unknown
 from tests.testkit.doubles.kubelets import Pod
 
 if TYPE_CHECKING:
@@ -127,10 +128,12 @@ class PodOperator(Operator):
             return "pods do not report the leaves that a restore has lost"
         return super().excuse(result)
 
-    def _unknowable(self, result: Result) -> dict[str, set[str]]:
-        kubernetes = self._world.kubernetes
-        lost = self._unrecorded().intersection(map(kubernetes.service_of, kubernetes.served))
-        return super()._unknowable(result) | {"all servers have lost the receipts of pods": lost}
+    def _cause(self, unknown: Unknown) -> str:
+        kubernetes, losses = self._world.kubernetes, self._world.cluster.losses
+        is_of_pod = not unknown.shared_key and unknown.leaf.service in map(kubernetes.service_of, kubernetes.served)
+        if is_of_pod and losses.is_unrecorded(unknown.leaf):
+            return "all servers have lost the receipts of pods"
+        return super()._cause(unknown)
 
     def repair_pods(self) -> None:
         """Replace the pods that were denied, or that lack a working leaf according to a plan or to the servers."""
