@@ -131,6 +131,11 @@ class World:
             text = _REPORTER.sub("NAME", text.replace(str(self.directory), ""))
             self.trace.append(f"day {self.loop.time() / DAY:.2f} {self.loop.lived:.3f} {text}\n")
 
+    @property
+    def current(self) -> World:
+        """The mesh whose process runs now. Only ``partners.world`` has two."""
+        return self
+
     def logged(self, text: str, *, has_exception: bool) -> None:
         owner = OWNER.get()
         if owner is None or owner.alive:
@@ -297,7 +302,7 @@ class World:
 
     def run(self) -> str:
         """Run the plan until its end or a violation, and end all processes."""
-        self.loop.set_exception_handler(lambda _, context: self.logged(context["message"], has_exception=True))
+        self.loop.set_exception_handler(lambda _, context: self.current.logged(context["message"], has_exception=True))
         self.spawn(self.process("operator"), in_thread(self._live_to_the_end))
         violation = self.loop.run_until_complete(self.verdict)
         for each in self._names:
@@ -309,12 +314,12 @@ class World:
 @contextmanager
 def _logging_into(world: World) -> Iterator[None]:
     def of_structlog(_logger: object, _level: str, event: Any) -> Any:
-        world.logged(" ".join(map(str, event.values())), has_exception="exc_info" in event)
+        world.current.logged(" ".join(map(str, event.values())), has_exception="exc_info" in event)
         raise structlog.DropEvent
 
     def of_logging(record: logging.LogRecord) -> bool:
         if record.levelno >= logging.WARNING:
-            world.logged(record.getMessage(), has_exception=bool(record.exc_info))
+            world.current.logged(record.getMessage(), has_exception=bool(record.exc_info))
         return False
 
     former, logger = structlog.get_config(), logging.getLogger("caserver.client")
@@ -322,7 +327,7 @@ def _logging_into(world: World) -> Iterator[None]:
     structlog.configure(processors=[of_structlog], wrapper_class=wrapper, cache_logger_on_first_use=False)
     logger.addFilter(of_logging)
     try:
-        with redirect_stderr(SimpleNamespace(write=lambda text: world.note(text.strip()), flush=lambda: None)):
+        with redirect_stderr(SimpleNamespace(write=lambda text: world.current.note(text.strip()), flush=lambda: None)):
             yield
     finally:
         logger.removeFilter(of_logging)

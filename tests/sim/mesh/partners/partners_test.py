@@ -1,5 +1,6 @@
 """Two meshes that federate keep their invariants, and their simulator finds planted bugs."""
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -47,6 +48,15 @@ def test_a_seed_keeps_the_invariants_and_always_gives_the_same_trace():
     first, second = simulate(plans), simulate(plans)
 
     assert (first.violation, first.trace) == ("", second.trace)
+
+
+def test_the_trace_names_the_side_that_prints_and_omits_the_temporary_directory():
+    def warn(world):
+        sys.stderr.write(f"see {world.directory}/own and {world.other.directory}/other\n")
+
+    trace = simulate(story((None, warn))).trace
+
+    assert any(line.endswith(" west: see /west/own and /east/other\n") for line in trace)
 
 
 def test_partners_stay_together_through_a_cut_link_and_changes_on_both_sides():

@@ -46,7 +46,12 @@ class Side(world.World):
         self.counts, self.trace, self.verdict = first.counts, first.trace, first.verdict
 
     def note(self, text: str) -> None:
-        super().note(f"{self.name}: {text}")
+        """Leave out the temporary directory of both sides, which differs in each run."""
+        super().note(f"{self.name}: {text}".replace(str(self.directory.parent), ""))
+
+    @property
+    def current(self) -> Side:
+        return self.other if OWNER.get() in self.other._names else self
 
     def fail(self, invariant: str, fault: str) -> None:
         super().fail(invariant, f"{self.name}: {fault}")
@@ -104,9 +109,6 @@ class _First(Side):
         super().__init__("east", plans.east, *args)
         self.join(Side("west", plans.west, *args), self)
         self.other.join(self, self)
-
-    def logged(self, text: str, *, has_exception: bool) -> None:
-        Side.logged(self.other if OWNER.get() in self.other._names else self, text, has_exception=has_exception)
 
     def run(self) -> str:
         other = self.other
