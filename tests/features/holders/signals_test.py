@@ -286,6 +286,16 @@ async def test_a_restart_that_is_due_in_time_is_no_risk(fleet):
     assert [each[0] for each in await checks(fleet)] == ["WARN"]
 
 
+async def test_the_time_of_a_planned_restart_is_no_grace(fleet):
+    agent = await fleet.agent("etcd-1")
+    await rotate(fleet)
+
+    await agent.report(Obstacle="RestartDue", DueIn=600)
+
+    (holder,) = (await fleet.survey())["Holders"]
+    assert (holder["DueAt"] is not None, holder["PendingUntil"]) == (True, None)
+
+
 @pytest.mark.slow
 async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
     _, stopped, by_hand = await fleet.agent("web-1"), await fleet.agent("web-2"), await fleet.token("db")

@@ -10,7 +10,15 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 
 from caserver.common.text.fields import Secret
 from caserver.pki import keys
-from caserver.pki.tls import TLS12, TLS13, backend_context, client_context, peer_uri, server_context
+from caserver.pki.tls import (
+    TLS12,
+    TLS13,
+    backend_context,
+    certificate_requests,
+    client_context,
+    peer_uri,
+    server_context,
+)
 from tests.testkit.builders import mesh
 from tests.testkit.keys import private_key
 from tests.testkit.traffic.memory_tls import KEY, LEAF, OTHER_ROOT, ROOT, WEB, connected
@@ -83,6 +91,18 @@ def test_tls_12_needs_permission_and_uses_forward_secrecy():
     assert str(ours.cipher()).startswith("('ECDHE-ECDSA-")
     with pytest.raises(ssl.SSLError):
         connected(server_context(LEAF, KEY, require_client=False, minimum=TLS13), old_client)
+
+
+@pytest.mark.parametrize(("version", "expected"), [(TLS12, 1), (TLS13, 0)])
+def test_a_client_can_pause_only_after_its_own_chain_in_tls_12(version: ssl.TLSVersion, expected: int):
+    """A probe waits there. A wait at any other message would only delay it."""
+    client, pauses = client_context(LEAF, KEY, ca_pems=[ROOT], minimum=TLS12), []
+    client.maximum_version = version
+    requests = certificate_requests(client, lambda _: pauses.append(len(requests)))
+
+    connected(server_context(LEAF, KEY, ca_pems=[ROOT], minimum=TLS12), client)
+
+    assert pauses == [1] * expected  # after the request of the server, which follows the server's chain
 
 
 def test_versions_below_tls_12_are_refused():
