@@ -6,7 +6,6 @@ from hashlib import sha256
 
 from msgspec import Struct
 
-from caserver.pki.effect_report import Obstacle
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence, Sighting
@@ -66,8 +65,7 @@ class Holding(Struct, frozen=True, gc=False):
     @property
     def pending_until(self) -> int:
         """The end of the grace of its failed orders; 0 if a process has another failure."""
-        failed = (report for report in self.running if report.obstacle in FAILURES)
-        return min((report.due_at if report.obstacle == Obstacle.NO_LEAF else 0 for report in failed), default=0)
+        return min((report.pending_until for report in self.running if report.obstacle in FAILURES), default=0)
 
     @property
     def serving(self) -> list[Process]:

@@ -88,6 +88,11 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
         """When its obstacle ends by itself; 0 if the holder has named no time."""
         return self.due_at if self.obstacle == Obstacle.RESTART_DUE or self.due_at > self.seen_at else 0
 
+    @property
+    def pending_until(self) -> int:
+        """The end of the grace of a failed order; 0 with any other obstacle, or none."""
+        return self.due_at if self.obstacle == Obstacle.NO_LEAF else 0
+
     def obstacle_at(self, now: float) -> str:
         """Return the obstacle, unless the holder has been silent for too long."""
         return self.obstacle if abs(now - self.seen_at) <= CURRENT_FOR else ""

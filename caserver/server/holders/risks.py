@@ -90,7 +90,9 @@ class _Outlook:
         if not goal.barred.isdisjoint(report.roots):
             yield Risk(now, TRUSTS_WITHDRAWN)
             return
-        if not report.roots and report.obstacle in FAILURES and self._may_have_withdrawn_leaves:
+        # An agent that has just started reports a failed order before it knows the roots of its program.
+        is_failing = report.obstacle in FAILURES and now >= report.pending_until
+        if not report.roots and is_failing and self._may_have_withdrawn_leaves:
             yield Risk(now, MAY_TRUST_WITHDRAWN)
             return
         if report.roots and goal.active not in report.roots:

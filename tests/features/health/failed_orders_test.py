@@ -6,6 +6,7 @@ from caserver.common.environment import epoch_seconds
 from caserver.health.codes import GRACE
 from caserver.pki.effect_report import REPEAT_AFTER
 from caserver.server.holders.findings import NAMED_MAX
+from caserver.server.holders.risks import MAY_TRUST_WITHDRAWN
 from tests.features.health.site import site_of
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.revoking import read
@@ -100,6 +101,22 @@ async def test_a_holder_that_is_broken_already_fails_at_once(site):
     await agent.report(Obstacle="NoLeaf", Path=["0" * 16])  # its leaf is under a root that is not in the trust bundle
 
     assert await severity(site) == "failure"
+
+
+async def test_an_agent_that_has_just_started_gets_the_grace_after_a_withdrawal_too(site):
+    former = site.fleet.state.active_root.id
+    read(await put(site.world, f"/v1/connect/ca/distrust?root={former}"))
+    read(await put(site.world, f"/v1/connect/ca/withdraw?root={former}"))
+    agent = await site.fleet.agent("web-1")
+    starting = {"Obstacle": "NoLeaf", "Roots": [], "Path": []}  # its first check has not ended yet
+
+    await agent.report(**starting)
+    assert await severity(site) == "pending"
+
+    await site.world.clock.advance(GRACE)
+    await agent.report(**starting)
+    assert await severity(site) == "failure"
+    assert (await site.fleet.survey())["Holders"][0]["Risk"] == MAY_TRUST_WITHDRAWN
 
 
 @pytest.mark.slow
