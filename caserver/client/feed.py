@@ -524,12 +524,14 @@ class Feed:
     def _tell_reporter(self) -> None:
         if self._reporter is not None:
             failing = {each for each, problem in self._problems.items() if problem}
+            is_new = self._memory.grants is None and self._memory.lacks_grants
             self._reporter.follow(
                 self._memory,
                 self._now(),
                 failing=failing.difference(self._failed_orders.put_off(self._clock.monotonic())),
                 forbidden=self._failed_orders.forbidden,
                 is_connected=_BUNDLE not in failing,
+                awaits_grants=is_new and failing.isdisjoint((_TOKEN, _GRANTS)),
             )
 
     def _note(self, problems: Mapping[str, str]) -> None:

@@ -141,11 +141,21 @@ class Reporter:
                 self._take_part()
 
     def follow(
-        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str] = (), is_connected: bool
+        self,
+        memory: Memory,
+        now: Now,
+        *,
+        failing: Collection[str],
+        forbidden: Collection[str] = (),
+        is_connected: bool,
+        awaits_grants: bool = False,
     ) -> None:
-        """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``."""
+        """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``.
+
+        ``awaits_grants``: a new feed is about to ask for them, so each leaf may be due.
+        """
         roots = memory.last_answer if is_connected and memory.last_answer and memory.last_answer.reports else None
-        supplies = _supplies(memory, roots, now, failing, forbidden) if roots else {}
+        supplies = _supplies(memory, roots, now, failing, forbidden, awaits_grants=awaits_grants) if roots else {}
         version, caller = memory.identities.version, self._servers.caller
         with self._changed:
             if roots is self._roots and (supplies, version, caller) == (self._supplies, self._version, self._caller):
@@ -316,7 +326,14 @@ class OwnReporter(Reporter):
         self._process, self._usable = os.getpid(), usable
 
     def follow(
-        self, memory: Memory, now: Now, *, failing: Collection[str], forbidden: Collection[str] = (), is_connected: bool
+        self,
+        memory: Memory,
+        now: Now,
+        *,
+        failing: Collection[str],
+        forbidden: Collection[str] = (),
+        is_connected: bool,
+        awaits_grants: bool = False,
     ) -> None:
         """Take the state of the feed."""
         identities = self._usable.of(memory.identities) if self._usable else memory.identities
@@ -331,7 +348,14 @@ class OwnReporter(Reporter):
                 )
         with self._changed:
             self.update(identities.version, effects)
-            super().follow(memory, now, failing=failing, forbidden=forbidden, is_connected=is_connected)
+            super().follow(
+                memory,
+                now,
+                failing=failing,
+                forbidden=forbidden,
+                is_connected=is_connected,
+                awaits_grants=awaits_grants,
+            )
 
     def leave(self) -> None:
         """Send the last report if that is quick. The child of a fork does not speak for its parent."""
@@ -347,10 +371,15 @@ def _own_verdict(_service: str, _trial: Trial) -> Verdict:
 
 
 def _supplies(
-    memory: Memory, roots: RootsAnswer, now: Now, failing: Collection[str], forbidden: Collection[str]
+    memory: Memory,
+    roots: RootsAnswer,
+    now: Now,
+    failing: Collection[str],
+    forbidden: Collection[str],
+    *,
+    awaits_grants: bool,
 ) -> dict[str, _Supply]:
     found, time = {}, memory.clock.at(now)
-    may_be_due = memory.grants is None and memory.lacks_grants and not failing  # a new feed is about to ask for them
     for name, service in memory.services.items():
         held = service.newest
         if name in forbidden and (held is None or held.issued.not_after <= time):
@@ -363,7 +392,7 @@ def _supplies(
             obstacle = Obstacle.WRONG_CLOCK
         left = memory.due[name] - now.monotonic
         is_moving = left <= roots.window and is_outdated(held, roots.signing)
-        found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON or may_be_due, is_moving)
+        found[name] = _Supply(held.issued.not_after, obstacle, left <= SOON or awaits_grants, is_moving)
     return found
 
 

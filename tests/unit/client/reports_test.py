@@ -23,6 +23,7 @@ from caserver.pki.effect_report import HEADER, REPEAT_AFTER, SERVICES_MAX, Obsta
 from tests.testkit.doubles.fake_ca import GRANTS, REPORT, ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.processes.cluster import wait_for
+from tests.testkit.waiting import HANG_LIMIT
 
 NAME = "0123456789abcdef"
 
@@ -243,6 +244,26 @@ def test_the_first_report_after_a_start_has_the_leaf_with_the_present_grant(ca):
         ca.reported()
 
     assert ca.reports[0].services[0].expires_at > feed.identities.leaves["web"].not_after
+
+
+def test_the_failure_of_another_service_does_not_bring_the_first_report_forward(ca):
+    with feeding(ca) as (feed, _):
+        ca.reported()
+    ca.change_grant("web")
+    ca.reports.clear()
+    ca.ttl, ca.denied["db"], answer = 2 * ca.ttl, "Permission denied", ca.routes[GRANTS]
+
+    def late_answer(*request):
+        with ca.changed:
+            ca.changed.wait_for(lambda: ca.reports, HANG_LIMIT)  # on db
+        return answer(*request)
+
+    ca.routes[GRANTS] = late_answer
+    with feeding(ca, "web", "db", start_with=feed.identities):
+        ca.reported()
+
+    first = next(each for report in ca.reports for each in report.services if each.service == "web")
+    assert first.expires_at > feed.identities.leaves["web"].not_after
 
 
 def test_the_first_report_does_not_wait_for_grants_that_cannot_be_read(ca):
