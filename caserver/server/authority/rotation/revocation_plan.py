@@ -184,7 +184,8 @@ def obstacle(state: CAState, going: list[CARoot]) -> str:
         rotate = "caserver connect ca rotate, and then " if any(each.active for each in going) else ""
         return (
             f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
-            f"it. Wait until the stolen leaves expire, or give it up with: {rotate}caserver connect ca withdraw {root.id}"
+            f"it. The revocation stays unfinished until caserver removes that root. To give it up now, run: "
+            f"{rotate}caserver connect ca withdraw {root.id}"
         )
     return ""
 
