@@ -148,7 +148,7 @@ class Reporter:
         failing: Collection[str],
         forbidden: Collection[str] = (),
         is_connected: bool,
-        awaits_grants: bool = False,
+        awaits_grants: bool,
     ) -> None:
         """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``.
 
@@ -333,7 +333,7 @@ class OwnReporter(Reporter):
         failing: Collection[str],
         forbidden: Collection[str] = (),
         is_connected: bool,
-        awaits_grants: bool = False,
+        awaits_grants: bool,
     ) -> None:
         """Take the state of the feed."""
         identities = self._usable.of(memory.identities) if self._usable else memory.identities
