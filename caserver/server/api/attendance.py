@@ -14,15 +14,16 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.freshness import refresh
-from caserver.server.holders.attendance import reader_of
+from caserver.server.holders.attendance import WITHOUT_TOKEN, reader_of
 
 
 @asynccontextmanager
 async def attending(node: NodeView, call: Call, service: str = "") -> AsyncIterator[None]:
     """Count the caller of a blocking query as connected during the block. With ``service``, it waits for that cached leaf."""
     given = call.options.flags.get(REPORTER, "")
-    reporter = given if ANNOUNCED.fullmatch(given) and not service else ""
-    if not (holder := await _holder(node, call, reporter) if call.options.index else ""):
+    reporter = given if ANNOUNCED.fullmatch(given) and not service else ""  # a reader of the cache is no agent
+    holder, reporter = await _client(node, call, reporter) if call.options.index else ("", "")
+    if not holder:
         yield
         return
     if service:
@@ -57,13 +58,13 @@ def asking_for_report(roots: Reply) -> Reply:
     return replace(roots, headers=headers | {HEADER: "invalid-token"}, is_shared=False)
 
 
-async def _holder(node: NodeView, call: Call, reporter: str) -> str:
-    """Return nothing for a caller that can be no holder, unless it is a known agent that has lost its token."""
+async def _client(node: NodeView, call: Call, reporter: str) -> tuple[str, str]:
+    """Return holder and reporter of a contact. The holder is empty for a caller that can be none."""
     if call.options.token and node.gate.is_valid(call.options.token) is False:
         await refresh(node, call.options)  # this server may lack the latest login, and the query may last half an hour
     if node.gate.is_valid(call.options.token) is False and not node.gate.allows(call.caller(node), SERVICE_WRITE):
-        return node.receipts.presence.unrecognized(call.places(node), reporter) if reporter else ""
+        return reporter and node.receipts.agents.holder(reporter, call.places(node)), WITHOUT_TOKEN + reporter
     try:
-        return call.holder(node)
+        return call.holder(node), reporter
     except InvalidQuery:  # a read of the roots has always ignored this parameter
-        return ""
+        return "", ""

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict, defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from itertools import takewhile
 from math import inf
 
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.server.holders.identity import Holder, read_holder, unrecognized_at
+from caserver.server.holders.identity import Holder, read_holder
 from caserver.server.holders.receipt_eviction import above_share
 from caserver.server.state.stored.value import Value
 
@@ -24,6 +24,7 @@ _TICK = 1.0  # seconds between two looks for lapsed contacts
 SIZE_MAX = 200_000  # records and the services in them; then a quarter is evicted
 _SWEEP_MIN = 1000
 _SERVICE_MAX = 256  # characters
+WITHOUT_TOKEN = "without token "  # noqa: S105 - precedes the reporter in the contacts of an ``unrecognized`` agent
 
 _Client = tuple[str, str]  # holder and reporter
 _Key = tuple[str, str, str]  # the same with the server
@@ -63,7 +64,6 @@ class AttendanceTable:
     def __init__(self, most: int = SIZE_MAX) -> None:
         self._most = most
         self._known: dict[_Key, tuple[int, Attendance]] = {}  # by number
-        self._places: set[tuple[str, str]] = set()  # of the holders in these records, each with the reporter
         self._size = 0  # at least that of the records
         self._sweep_above = min(_SWEEP_MIN, most)
 
@@ -75,15 +75,10 @@ class AttendanceTable:
         known = self._known.get(key)
         return known[1] if known else None
 
-    def has_called_from(self, place: str, reporter: str) -> bool:
-        """Return whether a process with this name has had a contact from a ``Holder.place``."""
-        return bool(place) and (place, reporter) in self._places
-
     def add(self, record: Attendance, number: int, *, expired_at: float) -> None:
         """Enter a record. A process that has left by ``expired_at`` has no valid leaf any more."""
         self._known.pop(record.key, None)
         self._known[record.key] = number, record
-        self._places.add(_place(record))
         self._size += _size(record)
         if self._size > self._sweep_above:
             self._sweep(expired_at)
@@ -107,13 +102,8 @@ class AttendanceTable:
                 groups[read_holder(record.holder).owner] += [record.key] * _size(record)
         for key in gone.union(above_share(groups.values(), self._most * 3 // 4)):
             del self._known[key]
-        self._places = set(map(_place, self))
         self._size = sum(map(_size, self))
         self._sweep_above = min(self._most, 2 * self._size + _SWEEP_MIN)
-
-
-def _place(record: Attendance) -> tuple[str, str]:
-    return read_holder(record.holder).place, record.reporter
 
 
 def _size(record: Attendance) -> int:
@@ -145,14 +135,6 @@ class OwnContacts:
         self._wakes_at = inf  # monotonic; while ``run`` sleeps
         self._overslept = 0.0  # seconds so far
         self._has_ended = asyncio.Event()
-
-    def unrecognized(self, places: Iterable[str], reporter: str) -> str:
-        """Return the holder for the contact of an agent without a valid token; empty unless it has called from there before.
-
-        Everybody may read the roots, and must not fill the table.
-        """
-        known = (place for place in places if self._table.has_called_from(place, reporter))
-        return next((unrecognized_at(place).text for place in known), "")
 
     def begin(self, holder: str, reporter: str) -> None:
         """Note the beginning of a blocking query."""

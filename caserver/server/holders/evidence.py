@@ -286,7 +286,7 @@ class _Scale:
         if away := next((process for process in absent if process.is_away), None):
             finding = replace(finding_of(holding, away, Reason.AWAY), is_skipped=self._is_skipped(away))
             self._away.append((holding.holder, finding))
-        elif absent:
+        elif any(process.sighting.presence is not Presence.CONNECTED for process in absent):
             self._evidence.unsure += 1
 
     def _has_only_past_roots(self, holding: Holding, process: Process) -> bool:

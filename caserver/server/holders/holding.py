@@ -26,7 +26,7 @@ class Process(Struct, frozen=True, gc=False):
 
     report: Reported | None
     sighting: Sighting
-    id: str = ""  # its ``process_id``; empty while it is connected, so that nothing can skip it
+    id: str = ""  # its ``process_id``; empty while it is connected with a valid token, so that nothing can skip it
     retired: Reason | None = None  # why it no longer serves the service: REMOVED or REPLACED
     may_run: bool = False  # it is retired, but may yet show the contrary
     is_listed: bool = False  # it has sent its list of services, as agents do from release 0.5.0 on

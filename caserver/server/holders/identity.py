@@ -61,7 +61,7 @@ class Holder(Struct, frozen=True, gc=False, cache_hash=True):
     @property
     def place(self) -> str:
         """The name or the address, which a caller also shows without a valid token; empty if it has neither."""
-        return self.name or self.address
+        return self.name or self.address or (self.account if self.kind is Kind.ADDRESS else "")
 
     @property
     def host_id(self) -> str:
@@ -121,11 +121,6 @@ def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name:
     else:
         holder = Holder(Kind.TOKEN, token.accessor_id, address, name)
     return holder.text
-
-
-def unrecognized_at(place: str) -> Holder:
-    """Return the caller in the contacts of agents without a valid token. It holds no leaf."""
-    return Holder(Kind.OTHER, f"no token at {place}")
 
 
 def ledger_name(holder: str, reporter: str) -> str:

@@ -14,7 +14,7 @@ from caserver.server.holders.attendance import LINGER, Attendance, reader_of
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
-from caserver.server.holders.identity import UNKNOWN, Holder, read_holder, unrecognized_at
+from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
 from caserver.server.holders.reasons import Reason
@@ -98,7 +98,7 @@ class Processes:
         if served_at > report.at:
             contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
-        if calls := self.sightings.named.get((unrecognized_at(caller.place), reporter)):
+        if process.id and (calls := self.sightings.without_token.get((caller.at_any_address, reporter))):
             process = self._without_token(process, report, calls)
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
@@ -146,18 +146,23 @@ class Processes:
         dismissal = (self._state.dismissed or {}).get(name)
         return dismissal is not None and sighting.called_at <= dismissal.at
 
-    def _without_token(self, process: Process, report: Reported, calls: Sighting) -> Process:
-        """Let an agent fail that keeps calling without a valid token, as with a wrong clock: a skip would cut it off.
+    def _without_token(self, process: Process, report: Reported, calls: Sequence[Sighting]) -> Process:
+        """Count an agent as connected while it calls without a valid token: a skip would cut it off.
 
-        Such calls prove no identity. So they neither connect a process nor end its dismissal.
+        It fails once it has had the time to log in. Such calls prove no identity, so an operator can still dismiss it.
         """
-        if not process.id or calls.presence is Presence.AWAY or self._is_dismissed(process.id, process.sighting):
+        lasting = [each for each in calls if each.presence is not Presence.AWAY]
+        if not lasting or self._is_dismissed(process.id, process.sighting):
             return process
         self.is_fleeting = True
-        if calls.presence is Presence.UNKNOWN or abs(self._now - calls.called_at) < GRACE:  # it may yet log in
-            return replace(process, sighting=replace(process.sighting, presence=Presence.UNKNOWN))
-        failure = replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now)
-        return replace(process, report=failure, sighting=replace(process.sighting, presence=Presence.AWAY))
+        # After each failed order it tries another server, so none of its contacts may last.
+        has_moved = any(each.last_at > process.sighting.last_at for each in calls if each not in lasting)
+        is_failing = has_moved or any(abs(self._now - each.called_at) >= GRACE for each in lasting)
+        return replace(
+            process,
+            report=replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now) if is_failing else report,
+            sighting=replace(process.sighting, presence=Presence.CONNECTED),
+        )
 
     def _without_grant(self, process: Process, report: Reported) -> Process:
         """Let a running service fail whose host has lost the grant: a change would break it.

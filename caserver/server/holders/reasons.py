@@ -105,7 +105,7 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Reason.NO_TOKEN: (
         "its agent runs, but has no valid token",
-        f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}",
+        f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}; {_DISMISS}",
     ),
     Reason.AWAY: (
         "it is out of contact, and its program may still run",

@@ -33,6 +33,7 @@ from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
 from caserver.server.holders.report_table import ReportTable
 from caserver.server.holders.reported import Reported, due_of, end_of, takes_reports
 from caserver.server.holders.tallies import Tallies, Tally
+from caserver.server.holders.unrecognized import KnownAgents
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState, LeafBatch
@@ -98,6 +99,7 @@ class Records(ABC):
             next_time=self._next_time,
             clock=clock,
         )
+        self.agents = KnownAgents(log, self._contacts, clock)
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
         self._began_at = clock.now().timestamp()  # as in ``ReceiptPage``

@@ -43,6 +43,7 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.LOADING: ("kubelets and programs get time to load the Secret", "wait"),
     Reason.SILENT: ("its signer has not confirmed the change", _START),
+    Reason.NO_TOKEN: ("its signer runs, but has no valid token", f"check its login, and the clocks; {_LOG}"),
     Reason.AWAY: ("its signer is out of contact, and its pods may still run", _START),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", "allow the service, or remove it from the signer"),
     Reason.REMOVED: (

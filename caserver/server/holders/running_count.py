@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable
 from msgspec.structs import replace
 
 from caserver.common.long_work import Steps
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.attendance import WITHOUT_TOKEN, Attendance
 from caserver.server.holders.census import AT_ONCE, Census
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.evidence import Evidence, Timing, weigh
@@ -164,7 +164,7 @@ class RunningCount:
         """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
         for record in contacts:
             holder = read_holder(record.holder)
-            if record.left_at or holder.kind is Kind.OTHER or holder.owner in self._accounts:  # OTHER: without a token
+            if record.left_at or record.reporter.startswith(WITHOUT_TOKEN) or holder.owner in self._accounts:
                 return True
             if holder.host_id:
                 self.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)

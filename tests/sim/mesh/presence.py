@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import records_presence
-from tests.sim.mesh.witness import NOTICE
 
 if TYPE_CHECKING:
     from caserver.server.node.survey import Survey
@@ -43,16 +42,6 @@ class PresenceWitness:
         has_started = host.agent is not None and world.loop.lived > host.changed_at + _CONNECTING
         return has_started and self._is_admitted(host) and not is_hindered
 
-    def _is_locked_out(self, host: Host) -> bool:
-        """Whether a wrong clock keeps a host from logging in, and the servers accept none of its tokens."""
-        world = self._world
-        is_wrong = world.has_wrong_servers() or host.clock.error or world.loop.lived < host.clock.set_at + NOTICE
-        if not (host.id and is_wrong):
-            return False
-        now = max(server.clock.wall for server in world.cluster.servers.values())
-        tokens = world.cluster.machine.state.acl.tokens.values()
-        return all(token.is_expired(now) for token in tokens if token.subject == host.id)
-
     def look(self) -> None:
         world = self._world
         self._refused_at |= {host: world.loop.lived for host in world.hosts if host.refuses_roots}
@@ -77,8 +66,7 @@ class PresenceWitness:
         world = self._world
         if not world.witness.is_calm and (world.has_faults or self.expects_faults):
             return []
-        calling = filter(self.can_call, world.hosts)
-        return [host for host in calling if not (self._is_locked_out(host) or self._has_slept(host))]
+        return [host for host in world.hosts if self.can_call(host) and not self._has_slept(host)]
 
     def _has_slept(self, host: Host) -> bool:
         """Whether a skip may have stretched the pause between two of its queries to hours."""

@@ -118,8 +118,8 @@ def test_no_running_host_can_be_skipped_while_the_clocks_of_all_servers_are_ahea
         world.spawn(world.cluster.leader.process, look(world, surveys := []))
         world._wait(1)
 
-        assert [each.presence == "connected" for each in surveys[0].census.hosts.values()] == [False, False]
-        assert not [each for each in surveys[0].evidence.away if each.host_id and each.is_skippable]
+        assert [each.presence for each in surveys[0].census.hosts.values()] == ["connected"] * 2
+        assert not [each for each in surveys[0].evidence.away if each.host_id]
         set_clocks(world, 0)
 
     run(story)
