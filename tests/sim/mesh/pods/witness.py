@@ -31,6 +31,7 @@ if TYPE_CHECKING:
 
 _PUBLISHING = 15.0  # seconds from a change of the roots to the bundle, with an election and a retry
 _WATCH = 76.0  # seconds until a signer notices that a watch is silent
+_OUTLASTED = "an outage has outlasted the leaf of a pod"
 
 
 class PodWitness(Witness):
@@ -173,7 +174,7 @@ class PodWitness(Witness):
         if not isinstance(owner, Pod) or not by_both(chain, self.roots, self._loop.wall):
             return ""
         if chain[0].ends < self._loop.wall:
-            return "an outage has outlasted the leaf of a pod" if self._world.has_faults else ""
+            return _OUTLASTED if self._world.has_faults else ""
         if self._is_named(owner, chain):
             return f"a plan has warned about the {'leaf' if self.warned[owner] else 'whole chain'} of a pod"
         if self.unplanned:
@@ -184,6 +185,8 @@ class PodWitness(Witness):
         """Return why pods may lack a root."""
         if not pods:
             return ""
+        if self._world.has_faults and all(from_pem(pod.chain)[0].ends < self._loop.wall for pod in pods):
+            return _OUTLASTED  # they are no holders, so no change has waited for them
         if self._is_replaced and roots != self._bundle:
             return "somebody has replaced the bundle"
         is_abrupt = self.is_abrupt or len(self.abrupt) > self._abrupt_before or all(map(self.warned.get, pods))
