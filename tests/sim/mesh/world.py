@@ -261,16 +261,19 @@ class World:
         end, commands, failure = self.loop.lived + RECOVERY, 0, ""
         while (left := end - self.loop.lived) > 0:
             self._wait(min(left, 5 if self.chores else 20))
+            failure = ""
             try:
                 if commands < 3 and self.operator.follow_ready():
                     end, commands = self.loop.lived + RECOVERY, commands + 1
+            except ClientError as exc:  # it may need a chore first, as a revocation does after the loss of a key
+                self.note(failure := f"== the operator cannot repair the mesh: {exc}")
+            try:
                 while self.chores:
                     self.chores[0]()
                     del self.chores[0]
                     end = self.loop.lived + RECOVERY
                 if commands < 3 and self.operator.follow_agents():
                     end, commands = self.loop.lived + RECOVERY, commands + 1
-                failure = ""
             except ClientError as exc:
                 self.note(failure := f"== the operator cannot repair the mesh: {exc}")
         self.check("recovered", failure or self.witness.damage())
