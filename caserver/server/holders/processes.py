@@ -143,7 +143,7 @@ class Processes:
 
     def _is_dismissed(self, name: str, sighting: Sighting) -> bool:
         """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
-        dismissal = (self._state.dismissed or {}).get(name)
+        dismissal = self._state.dismissed.get(name) if self._state.dismissed else None
         return dismissal is not None and sighting.called_at <= dismissal.at
 
     def _without_token(self, process: Process, report: Reported, calls: Sequence[Sighting]) -> Process:
