@@ -10,10 +10,10 @@ from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.reasons import WORDS, Reason
 
 _LOG = "the log of the signer has the error"
-_START = (
-    "start the signer, and check that it has a valid token, and reaches the servers and Kubernetes; "
+_DISMISS = (
     "`caserver holders dismiss` gives up ALL Secrets of this signer, so use it only if all their pods are gone for good"
 )
+_START = f"start the signer, and check that it has a valid token, and reaches the servers and Kubernetes; {_DISMISS}"
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
     "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
@@ -43,7 +43,10 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.LOADING: ("kubelets and programs get time to load the Secret", "wait"),
     Reason.SILENT: ("its signer has not confirmed the change", _START),
-    Reason.NO_TOKEN: ("its signer runs, but has no valid token", f"check its login, and the clocks; {_LOG}"),
+    Reason.NO_TOKEN: (
+        "its signer runs, but the servers refuse it",
+        f"check that it has a valid token, and the right time; {_LOG}; {_DISMISS}",
+    ),
     Reason.AWAY: ("its signer is out of contact, and its pods may still run", _START),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", "allow the service, or remove it from the signer"),
     Reason.REMOVED: (
