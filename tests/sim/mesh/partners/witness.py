@@ -59,6 +59,7 @@ class PartnerWitness(Witness):
         self._replaced: set[int] = set()  # those before the last change of the source, which hosts take for a removal
         self._is_removed = False  # by the present cluster
         self._heard: set[Certificate] = set()  # withdrawals that the present entry of the partner has seen
+        self._heard_at = -inf  # the latest of them, which has ended all roots that a restore has lost
         self._relisted: set[Certificate] = set()  # withdrawn roots that a backup has brought back to our servers
         self._gone_at: dict[Certificate, float] = {}  # our withdrawals
         self._hurried_at = -inf  # a step of a withdrawal during a fault
@@ -123,7 +124,9 @@ class PartnerWitness(Witness):
             self._additions.add(partner.added_at)
             self._ever_named.update(partner.services)
             if before and before.bundle != partner.bundle and command is not None:
-                self._heard |= self._world.other.witness._recorded & {*before.bundle.roots} - {*partner.bundle.roots}
+                heard = self._world.other.witness._recorded & {*before.bundle.roots} - {*partner.bundle.roots}
+                self._heard_at = self._loop.lived if heard else self._heard_at
+                self._heard |= heard
 
     def received(self, host: Host, path: str, body: bytes) -> None:
         super().received(host, path, body)
@@ -231,6 +234,7 @@ class PartnerWitness(Witness):
         if not self.is_named(service, known):
             return
         may_lack_lost_root = self.has_faults or (not self.is_calm and self.changed_at > self._calm_at)
+        may_lack_lost_root |= self._heard_at > other._calm_at
         for held, peer in other.healthy.items():
             fault = by_both(held.chain, roots, now)
             if fault and known.theirs < max([self.changed_at, other._hurried_at, *other.abrupt[-1:]]):
