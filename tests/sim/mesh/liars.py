@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.world import World
 
 WORDS = "switch-tls-off"  # of a liar; no operator may read them
+MADE_UP_SERVICE = re.compile(rf"{WORDS}-\d+")
 SLANDER = Obstacle.SECRET_REJECTED  # no honest host has Envoy
 _REPORTER = "0" * 16
 _FLOOD = 130  # reports without a pause; an answer lists 100 holders

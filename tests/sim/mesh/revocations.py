@@ -27,7 +27,7 @@ from caserver.health.holders import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import course_of, is_unfinished
 from caserver.server.state.stored.commands import EndRevocation
-from tests.sim.mesh.liars import SLANDER, WORDS
+from tests.sim.mesh.liars import MADE_UP_SERVICE, SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
 from tests.testkit.cli.narration import stepping, watching
@@ -236,8 +236,10 @@ class Revocations:
             raise TerminalClosed("SIGHUP")
 
     def _check_advice(self, answer: Result) -> None:
-        check = self._world.check
-        check("advice", WORDS in str(answer) and f"an answer has the words of a liar: {answer}")
+        check, cluster = self._world.check, self._world.cluster
+        may_lack_leaves = cluster.machine.state.restored_index or cluster.losses.has_any
+        text = MADE_UP_SERVICE.sub("", str(answer)) if may_lack_leaves else str(answer)
+        check("advice", WORDS in text and f"an answer has the words of a liar: {answer}")
         for each in self._programs if answer["Behind"] else ():
             is_accused = any(entry["Reason"] == SLANDER for entry in _entries(answer, each))
             check("advice", is_accused and f"{each} is listed with the obstacle that a liar has sent")

@@ -62,6 +62,11 @@ class Losses:
         self.below_level_4: set[Leaf] = set()  # those of them that were issued there
         self.shared_keys: set[str] = set()  # IDs of the hosts whose disk was copied, or replaced by an older one
 
+    @property
+    def has_any(self) -> bool:
+        """Whether a server has failed, or all have lost their records."""
+        return max(self._failed_at, self._records_lost_at) > -inf
+
     def committed(self, before: CAState, state: CAState) -> None:
         """Note the leaves that a command has added."""
         hours = state.ledger.hours.values() if state.leaves_index > before.index else ()
