@@ -7,7 +7,7 @@ import ssl
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import IO, Any, Self
+from typing import Any, Self
 
 from tests.testkit.processes.cluster import (
     HELD_FOR,
@@ -123,10 +123,10 @@ class Region(Cluster):
         words = ("agent", f"-config-file={self._machine(node)}/agent.hcl")
         return [*node.prefix, *(dies_with_us([str(self._program), *words]) if self._program else agent_command(*words))]
 
-    def _spawn(self, node: Node, log: IO[bytes]) -> Any:
-        process = super()._spawn(node, log)
-        (self._machine(node) / "pid").write_text(str(process.pid))
-        return process
+    def start(self, *nodes: Node) -> None:
+        super().start(*nodes)
+        for node in nodes or self.nodes:
+            (self._machine(node) / "pid").write_text(str(node.process.pid))
 
     def _machine(self, node: Node) -> Path:
         return self.directory / node.address
