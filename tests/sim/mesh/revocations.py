@@ -246,9 +246,14 @@ class Revocations:
 
     def _holders(self) -> list[Service]:
         """Return the programs that the servers can know."""
-        found = [each for each in self._programs if not self._is_lost(each)]
+        found = [each for each in self._programs if not (self._is_lost(each) or self._has_lapsed(each))]
         self._world.counts["exempt: the servers have lost a holder"] += len(self._programs) - len(found)
         return found
+
+    def _has_lapsed(self, program: Service) -> bool:
+        """Whether its leaf has expired while its agent is out of contact. It is no holder then, and all peers refuse it."""
+        world = self._world
+        return program.loaded.chain[0].ends < world.loop.wall and not world.presence.can_call(program.host)
 
     def _is_lost(self, program: Service) -> bool:
         """Whether its host is deleted; or a restore has lost its leaf, and its agent has not reported since."""
@@ -284,7 +289,7 @@ class Revocations:
         if self._pairs or self.pending is not None:
             self._links.update(link for each in self._programs for link in each.loaded.chain[1:])
         for client, server, starts in self._pairs:
-            if client.starts + server.starts == starts:
+            if client.starts + server.starts == starts and not self._has_lapsed(server):
                 chain, roots = client.loaded.chain, server.loaded.roots
                 fault = by_both(chain, roots, now)
                 # Otherwise it would also fail with all that the revocation has removed, as after an expiry.
