@@ -243,6 +243,12 @@ class SignerPod:
         block(self._world.spawn(self.process, self.signer.leave()))
         self.kill()
 
+    def unread_secrets(self) -> list[str]:
+        """Return the Secrets that it has never listed, although it has begun to order leaves."""
+        tenure = self.signer and self.signer._duties[-1]._tenure
+        writers = tenure.writers.items() if tenure and tenure._feed else ()
+        return [title for title, each in writers if not each.latest and tenure._secrets[each.block.namespace].is_stale]
+
     def readings(self, metric: str) -> dict[str, float]:
         found = self.signer.readings() if self.signer else ()
         return {each.labels["secret"]: each.value for each in found if each.metric.name == f"caserver.signer.{metric}"}

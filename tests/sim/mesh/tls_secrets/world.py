@@ -3,7 +3,8 @@
 * unharmed: each running pod accepts each other one, unless a story has said otherwise.
 * in effect: when the leader ends a revocation, no pod accepts a leaf from before it.
 * withdrawn: a withdrawn root that has left a Secret never returns there.
-* kept keys: a key is replaced only after a change of the root, or near the middle of its leaf's life.
+* kept keys: a key is replaced only after a change of the root, or near the middle of its leaf's life. The exception is
+  a Secret that a new keeper could not read at first: after 30 seconds it orders all missing leaves, for the other namespaces.
 * finishes: after the faults, a revocation ends without ``-force``, and the pods have the present roots.
 """
 
@@ -58,6 +59,7 @@ class SecretWorld(world.World):
         self.accessor = ""  # of the token of the signers
         self.may_harm = False
         self.may_replace_keys = False
+        self._unread = set[str]()  # Secrets that a keeper has ordered a leaf for, without having read them
         self._stolen = set[Certificates]()
         self._dropped = set[tuple[object, bytes]]()  # Secret and root
 
@@ -141,6 +143,7 @@ class SecretWorld(world.World):
 
     def look(self) -> None:
         """Let the pods call each other."""
+        self._unread.update(title for signer in self.signers for title in signer.unread_secrets())
         for client, server in () if self.may_harm else product(self.kubernetes.running, repeat=2):
             fault = by_both(client.loaded.chain, server.loaded.roots, self.loop.wall)
             self.check("unharmed", fault and f"{server.title} refuses {client.title}: {fault}")
@@ -160,7 +163,12 @@ class SecretWorld(world.World):
         self.note(f"{key} has {new}")
         self.check("withdrawn", [root for root in new.roots if (key, root) in self._dropped])
         self._dropped.update((key, root) for root in self.witness.withdrawn.difference(new.roots))
-        if text_in(before, "tls.key") != text_in(after, "tls.key") and not self.may_replace_keys:
+        if text_in(before, "tls.key") == text_in(after, "tls.key") or self.may_replace_keys:
+            return
+        if (title := "/".join(key[1:])) in self._unread:
+            self._unread.remove(title)
+            self.event("exempt: a keeper has ordered a leaf before it could read the Secret")
+        else:
             leaf = old.chain[0]
             is_young = self.loop.wall < leaf.begins + 0.44 * (leaf.ends - leaf.begins)
             self.check("kept keys", is_young and self.is_of_active_root(old.chain) and f"{key} had {old}")
