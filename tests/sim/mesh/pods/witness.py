@@ -18,7 +18,8 @@ from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
 from caserver.server.holders.pods import PODS_LEVEL
-from caserver.server.state.stored.commands import PruneRoots, RestoreCommit
+from caserver.server.state.stored.commands import ExpireLeaves, PruneRoots, RestoreCommit
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from tests.sim.mesh.pods.operator import FORGOTTEN, Advice
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
 from tests.sim.mesh.witness import Witness
@@ -67,6 +68,8 @@ class PodWitness(Witness):
         super().committed(command)
         if command is None or isinstance(command, RestoreCommit):
             self.unplanned, self.has_doubt = "a restore", self.has_doubt or command is None
+        if isinstance(command, ExpireLeaves) and self._has_forgotten_pods():
+            self.unplanned, self.has_doubt, self.is_abrupt = self.unplanned or "a wrong clock", True, True
         if before == self.roots:
             return
         self._changed_at = self._loop.lived
@@ -74,6 +77,11 @@ class PodWitness(Witness):
             self.unplanned, self.has_doubt = self.unplanned or "a wrong clock", True
         elif isinstance(command, PruneRoots) and command.request_id:
             self._check_plan(before)
+
+    def _has_forgotten_pods(self) -> bool:
+        """Whether a wrong clock has emptied the ledger, and a restart of the servers would leave no trace of the pods."""
+        cluster = self._world.cluster
+        return cluster.leader.clock.error > 30 and cluster.machine.state.level < PRESENCE_LEVEL
 
     def _check_plan(self, before: Certificates) -> None:
         now, known = self._loop.wall, {each.serial for each in self._world.receipts()}
