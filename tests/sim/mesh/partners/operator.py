@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from caserver.client.client import ClientError
+from caserver.server.holders.evidence import ALL_SERVICES
 from caserver.server.keys.keyring import Keyring
 from caserver.server.state.machine.sealing import keys_in_state
 from caserver.server.state.stored.level_numbers import FEDERATION_LEVEL
@@ -70,7 +71,7 @@ class PartnerOperator(Operator):
     def excuse(self, result: Result) -> str:
         world = self._world
         is_apart = world.other.has_faults or world.other.witness.partner is None
-        if is_apart and {each["Reason"] for each in result["Behind"]} == {"Partner"}:
+        if is_apart and {each["Service"] for each in result["Behind"]} == {ALL_SERVICES}:
             return "revoke waits for a partner that has a fault, or has removed us"
         return super().excuse(result)
 
