@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from caserver.server.holders.census import Census
     from tests.sim.mesh.clocks import MeshLoop
 
-_IN_FLIGHT = 1.0  # seconds in which the leader may still record the order of a server that has failed
+_IN_FLIGHT = 3.5  # seconds in which a leader, also the next one, may still record the order of a server that has failed
 
 
 class Leaf(NamedTuple):
@@ -58,14 +58,15 @@ class Losses:
     def __init__(self, loop: MeshLoop) -> None:
         self._loop = loop
         self._issued_at: dict[Leaf, float] = {}  # of the leaves for which the ledger names no holder
-        self._failed_at = self._records_lost_at = -inf
+        self._failures: list[float] = []
+        self._records_lost_at = -inf
         self.below_level_4: set[Leaf] = set()  # those of them that were issued there
         self.shared_keys: set[str] = set()  # IDs of the hosts whose disk was copied, or replaced by an older one
 
     @property
     def has_any(self) -> bool:
         """Whether a server has failed, or all have lost their records."""
-        return max(self._failed_at, self._records_lost_at) > -inf
+        return bool(self._failures) or self._records_lost_at > -inf
 
     def committed(self, before: CAState, state: CAState) -> None:
         """Note the leaves that a command has added."""
@@ -79,14 +80,15 @@ class Losses:
             self.below_level_4.update(unnamed if state.level < HOLDERS_LEVEL else ())
 
     def fail_server(self) -> None:
-        self._failed_at = self._loop.lived
+        self._failures.append(self._loop.lived)
 
     def lose_records(self) -> None:
         self._records_lost_at = self._loop.lived
 
-    def has_failure_since(self, leaf: Leaf) -> bool:
+    def has_failure_since(self, leaf: Leaf, *, within: float = inf) -> bool:
         """Whether the ledger names no holder of a leaf, and a server has failed since its issuance."""
-        return self._issued_at.get(leaf, inf) <= self._failed_at + _IN_FLIGHT
+        issued_at = self._issued_at.get(leaf, inf)
+        return any(-_IN_FLIGHT <= failed_at - issued_at <= within for failed_at in self._failures)
 
     def is_unrecorded(self, leaf: Leaf) -> bool:
         """Whether the ledger names no holder of a leaf, and all servers have lost their records since its issuance."""

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from tests.sim.mesh.pods.world import PodWorld
 
 FORGOTTEN = 75  # seconds until no server counts a pod that is gone
+_PASSED_ON = 1.0  # seconds after which the other servers have a receipt
 _RESTART = re.compile(r"(?:  kubectl -n (\S+) rollout restart (.*?)|  # replace by hand: (.*?))(?:  # .*)?")
 
 
@@ -133,6 +134,8 @@ class PodOperator(Operator):
         is_of_pod = not unknown.shared_key and unknown.leaf.service in map(kubernetes.service_of, kubernetes.served)
         if is_of_pod and losses.is_unrecorded(unknown.leaf):
             return "all servers have lost the receipts of pods"
+        if is_of_pod and losses.has_failure_since(unknown.leaf, within=_PASSED_ON):
+            return "a server has failed before it could pass on the receipt of a pod"
         return super()._cause(unknown)
 
     def repair_pods(self) -> None:
