@@ -26,7 +26,7 @@ from caserver.common.holder_times import SETTLE
 from caserver.health.holders import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import course_of, is_unfinished
-from caserver.server.state.stored.commands import EndRevocation
+from caserver.server.state.stored.commands import EndRevocation, PruneRoots
 from tests.sim.mesh.liars import MADE_UP_SERVICE, SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
 from tests.sim.mesh.verifiers import Certificate, Certificates, by_both, by_search, from_pem
@@ -58,6 +58,7 @@ class Revocations:
         self.closes_at = ""  # the step at which the terminal closes
         self._is_patient = False  # a command without -force runs
         self._is_forced = False  # the latest command had -force
+        self._is_overtaken = False  # the operator has withdrawn a root during the latest revocation
         self._has_ended = False  # the leader has ended a revocation in this episode, without -force
         self._absent: set[Host] = set()  # out of contact when the operator typed -skip-away
         self._stolen: set[Certificates] = set()
@@ -168,6 +169,8 @@ class Revocations:
         """Judge the end of a revocation at once. A command sees it only later, and none may run."""
         world = self._world
         state = world.cluster.machine.state
+        if isinstance(command, PruneRoots) and command.request_id and not self.is_patient(command):
+            self._is_overtaken |= is_unfinished(state) and not self._is_forced
         if not isinstance(command, EndRevocation) or is_unfinished(state) or not course_of(state) or self._is_forced:
             return
         world.event(f"the leader ends a revocation {'during' if self._is_patient else 'without'} a command")
@@ -184,7 +187,7 @@ class Revocations:
             copies = (host.in_files(service) for host in world.copies for service in host.services)
             self._stolen = {each.chain for each in (*(each.loaded for each in self._programs), *copies) if each}
             self._roots = {each: {*world.witness.roots} & {*each.loaded.roots} for each in self._programs}
-            self._abrupt = len(world.witness.abrupt)
+            self._abrupt, self._is_overtaken = len(world.witness.abrupt), False
             self._pairs = [
                 (client, server, client.starts + server.starts)
                 for client, server in product(self._holders(), repeat=2)
@@ -221,6 +224,9 @@ class Revocations:
         world = self._world
         if not world.cluster.takes_reports:
             world.counts["exempt: the servers of a revocation take no reports"] += 1
+            return False
+        if self._is_overtaken:
+            world.counts["exempt: `withdraw` has overtaken a revocation, and waits for no holder"] += 1
             return False
         if world.has_wrong_servers():
             world.counts["exempt: a wrong clock of a server decides who holds a valid leaf"] += 1
