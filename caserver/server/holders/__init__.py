@@ -28,7 +28,7 @@ skip            one revocation may go on without a process   in the state, until
 2. A report wins over a receipt, because a leaf that was sent is not yet in use. A receipt wins over the ledger.
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
 4. A call wins over an earlier dismissal, skip or shutdown (``excusals``), also if only the state shows that call.
-   Silence changes nothing but the presence. A call without a valid token (``unrecognized``) wins over no dismissal.
+   Silence changes nothing but the presence. A call without a valid token (``unrecognized``) does not end a dismissal.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
 6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that. The same holds for a leaf in the
    cache of a server that has crashed: its last readers may have no receipts. A loss of the records ends a dismissal of
