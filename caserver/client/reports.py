@@ -148,7 +148,7 @@ class Reporter:
         failing: Collection[str],
         forbidden: Collection[str] = (),
         is_connected: bool,
-        awaits_grants: bool,
+        awaits_grants: bool = False,
     ) -> None:
         """Take the state of the feed. The last order has failed for ``failing``, and with 403 for ``forbidden``.
 
@@ -157,7 +157,10 @@ class Reporter:
         roots = memory.last_answer if is_connected and memory.last_answer and memory.last_answer.reports else None
         supplies = _supplies(memory, roots, now, failing, forbidden, awaits_grants=awaits_grants) if roots else {}
         version, caller = memory.identities.version, self._servers.caller
+        own = self._own_effects(memory)
         with self._changed:
+            if own is not None:
+                self.update(*own)
             if roots is self._roots and (supplies, version, caller) == (self._supplies, self._version, self._caller):
                 return
             if caller != self._caller:  # for the servers, this is another holder
@@ -172,6 +175,10 @@ class Reporter:
                 self._has_started = True
                 self._servers.runtime.start_thread(self._run, THREAD)
             self._take_part()
+
+    def _own_effects(self, memory: Memory) -> tuple[int, dict[str, Effect]] | None:
+        """Return the arguments of ``update`` if they follow from the feed; None if the owner calls it."""
+        return None
 
     def _take_part(self) -> None:
         """Begin the open trial for the services that have not had it.
@@ -325,17 +332,7 @@ class OwnReporter(Reporter):
         self._histories: dict[str, History] = {}
         self._process, self._usable = os.getpid(), usable
 
-    def follow(
-        self,
-        memory: Memory,
-        now: Now,
-        *,
-        failing: Collection[str],
-        forbidden: Collection[str] = (),
-        is_connected: bool,
-        awaits_grants: bool,
-    ) -> None:
-        """Take the state of the feed."""
+    def _own_effects(self, memory: Memory) -> tuple[int, dict[str, Effect]]:
         identities = self._usable.of(memory.identities) if self._usable else memory.identities
         obstacle = Obstacle.OLD_LIBRARY if self._usable and self._usable.problem else None
         effects = dict.fromkeys(memory.services, Effect(obstacle=obstacle))
@@ -346,16 +343,7 @@ class OwnReporter(Reporter):
                 effects[name] = Effect(
                     *history.oldest([history.chain], [history.roots]), confirmed=True, verified=True, obstacle=obstacle
                 )
-        with self._changed:
-            self.update(identities.version, effects)
-            super().follow(
-                memory,
-                now,
-                failing=failing,
-                forbidden=forbidden,
-                is_connected=is_connected,
-                awaits_grants=awaits_grants,
-            )
+        return identities.version, effects
 
     def leave(self) -> None:
         """Send the last report if that is quick. The child of a fork does not speak for its parent."""
