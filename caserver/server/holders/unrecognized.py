@@ -15,6 +15,7 @@ from caserver.server.holders.attendance import AttendanceTable
 from caserver.server.holders.identity import read_holder, read_ledger_name
 from caserver.server.holders.reported import GRACE
 from caserver.server.replication.log import Log
+from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.stored.model import HeldBatch
 
 
@@ -49,7 +50,7 @@ class KnownAgents:
 
     def _agents(self) -> Iterator[tuple[str, str]]:
         """Yield holder and reporter, the latest last. A new cluster from a backup has only the ledger."""
-        batches = (batch for within in self._log.state.ledger.hours.values() for batch in within.batches.values())
+        batches = unexpired(self._log.state.ledger, now=0)  # all of them, because the clock may be wrong
         held = sorted((batch for batch in batches if isinstance(batch, HeldBatch)), key=attrgetter("index"))
         latest_first = dict.fromkeys(name for batch in reversed(held) for name in batch.holders)
         yield from map(read_ledger_name, reversed(latest_first))
