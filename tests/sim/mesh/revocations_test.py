@@ -4,7 +4,8 @@ from functools import cache, partial
 
 import pytest
 
-from caserver.server.holders.records import Records
+from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.model import HOUR, LeafBatch
 from tests.sim.mesh import changes, liars
 from tests.sim.mesh.plan import Episode, Plan
 from tests.sim.mesh.planted import OF_REVOKE
@@ -111,13 +112,9 @@ def test_revoke_finishes_without_force_after_a_restore():
     assert (report.violation, report.counts["revoke without -force succeeds"]) == ("", 1)
 
 
-def read_a_cache(world):
-    world.operator.call("GET", "/v1/agent/connect/ca/leaf/cached")
-
-
 def test_a_failed_server_excuses_the_unknown_readers_of_an_earlier_leaf():
     def read_and_fail(world):
-        read_a_cache(world)
+        world.operator.call("GET", "/v1/agent/connect/ca/leaf/cached")
         changes.lose_records_and_revoke(world)
 
     report = simulate(story(read_and_fail))
@@ -126,19 +123,16 @@ def test_a_failed_server_excuses_the_unknown_readers_of_an_earlier_leaf():
     assert report.counts["exempt: a failed server has taken along who got a leaf from its cache"]
 
 
-def test_a_failed_server_does_not_excuse_the_unknown_readers_of_a_later_leaf(monkeypatch):
-    def fail_and_read(world):
+def test_a_failed_server_does_not_excuse_the_unknown_readers_of_a_later_leaf():
+    def fail_and_issue(world):
         world.cluster.restart()
         world.pass_time(40)
-        read_a_cache(world)
+        root, now = world.cluster.machine.state.active_root, int(world.loop.wall)
+        batch = LeafBatch(root.id, now, now + HOUR, ("cached",), (1,))
+        world.cluster.commit(IssueLeaves(now, root.epoch, batch))  # no server has a receipt for it
         changes.revoke_service_without_force(world)
 
-    note = Records.note
-    monkeypatch.setattr(Records, "note", lambda *args, cached=False: cached or note(*args))
-    monkeypatch.setattr(Records, "note_cached", lambda *_, **__: None)
-    monkeypatch.setattr(Records, "note_dropped", lambda *_: None)
-
-    violation = simulate(story(fail_and_read)).violation
+    violation = simulate(story(fail_and_issue)).violation
 
     assert violation.startswith("finishes: revoke stops, and holders are unknown without a cause")
     assert "service='cached'" in violation

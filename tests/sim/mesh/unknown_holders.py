@@ -53,7 +53,7 @@ def unknown_under(census: Census, root_ids: Collection[str]) -> Iterator[Unknown
 
 
 class Losses:
-    """What the simulator has taken from the servers of one cluster. Times are as ``MeshLoop.lived``."""
+    """The failures of servers, losses of records and shared host keys of one cluster. Times are as ``MeshLoop.lived``."""
 
     def __init__(self, loop: MeshLoop) -> None:
         self._loop = loop
