@@ -68,7 +68,16 @@ def restore_into_new_cluster(world: World) -> None:
         world.chores.append(lambda: rotate_without_cross_signing(world))  # the manual's remedy for a lost key
     world.chores.append(world.operator.compare_hosts)
     if world.witness.withdrawn - backup.withdrawn:
-        world.chores.append(lambda: withdraw_at_once(world))
+        restored = [each.id for each in world.cluster.machine.state.roots]
+        world.chores.append(lambda: _repeat_withdrawal(world, restored))
+
+
+def _repeat_withdrawal(world: World, restored: list[str]) -> None:
+    """Withdraw the active root, and then each restored one that remains: any of them may have cross-signed a stolen one."""
+    withdraw_at_once(world)
+    for root in restored:
+        if any(each["ID"] == root for each in world.operator.call("GET", "/v1/connect/ca/roots").json()["Roots"]):
+            world.operator.change("withdraw", root, now=True)
 
 
 def _backup(world: World) -> Backup:
