@@ -63,7 +63,9 @@ async def _client(node: NodeView, call: Call, reporter: str) -> tuple[str, str]:
     if call.options.token and node.gate.is_valid(call.options.token) is False:
         await refresh(node, call.options)  # this server may lack the latest login, and the query may last half an hour
     if node.gate.is_valid(call.options.token) is False and not node.gate.allows(call.caller(node), SERVICE_WRITE):
-        return reporter and node.receipts.agents.holder(reporter, call.places(node)), WITHOUT_TOKEN + reporter
+        if reporter not in node.receipts.agents:
+            return "", ""
+        reporter = WITHOUT_TOKEN + reporter
     try:
         return call.holder(node), reporter
     except InvalidQuery:  # a read of the roots has always ignored this parameter

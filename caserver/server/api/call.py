@@ -244,16 +244,12 @@ class Call(Struct, frozen=True):
         same = ascii((options.idempotency_key, token, type(request).__name__, options.flags, self.body, *subject))
         return replace(caller, request_id=sha256(same.encode()).hexdigest()[:32])
 
-    def places(self, node: NodeView) -> tuple[str, str]:
-        """Return the name that the caller gives itself, which is unchecked, and its address."""
+    def holder(self, node: NodeView) -> str:
+        """Name the caller as the holder of a leaf."""
         address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
         if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
             address += f" of {node.node_name}"  # at another server, it is another machine
-        return self.options.flags.get("holder", ""), address
-
-    def holder(self, node: NodeView) -> str:
-        """Name the caller as the holder of a leaf."""
-        name, address = self.places(node)
+        name = self.options.flags.get("holder", "")
         if (own := name.removeprefix(SECRETS_HOLDER)) and not HOLDER_NAME.fullmatch(own):
             raise InvalidQuery(f"Invalid holder; use {HOLDER_NAME_RULE}")
         try:

@@ -64,6 +64,7 @@ class AttendanceTable:
     def __init__(self, most: int = SIZE_MAX) -> None:
         self._most = most
         self._known: dict[_Key, tuple[int, Attendance]] = {}  # by number
+        self.reporters = set[str]()  # of the records
         self._size = 0  # at least that of the records
         self._sweep_above = min(_SWEEP_MIN, most)
 
@@ -79,6 +80,7 @@ class AttendanceTable:
         """Enter a record. A process that has left by ``expired_at`` has no valid leaf any more."""
         self._known.pop(record.key, None)
         self._known[record.key] = number, record
+        self.reporters.add(record.reporter)
         self._size += _size(record)
         if self._size > self._sweep_above:
             self._sweep(expired_at)
@@ -102,6 +104,7 @@ class AttendanceTable:
                 groups[read_holder(record.holder).owner] += [record.key] * _size(record)
         for key in gone.union(above_share(groups.values(), self._most * 3 // 4)):
             del self._known[key]
+        self.reporters = {record.reporter for record in self}
         self._size = sum(map(_size, self))
         self._sweep_above = min(self._most, 2 * self._size + _SWEEP_MIN)
 

@@ -14,7 +14,7 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import ANNOUNCED
-from caserver.server.holders.attendance import WITHOUT_TOKEN, Attendance, reader_of
+from caserver.server.holders.attendance import Attendance, reader_of
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.reported import GRACE
 
@@ -87,14 +87,9 @@ class Sightings(Struct):
     unnamed: dict[Holder, Sighting] = field(default_factory=dict)  # older agents and other clients; also by owner
     hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID
     waiting: dict[Holder, list[Attendance]] = field(default_factory=dict)  # the lasting contacts of named processes
-    without_token: dict[tuple[Holder, str], list[Sighting]] = field(default_factory=dict)  # keys as in ``named``
 
     def add(self, record: Attendance, holder: Holder, sighting: Sighting) -> None:
         """Enter a record of this holder."""
-        if record.reporter.startswith(WITHOUT_TOKEN):
-            key = holder.at_any_address, record.reporter.removeprefix(WITHOUT_TOKEN)
-            self.without_token.setdefault(key, []).append(sighting)
-            return
         if holder.host_id:
             self.hosts[holder.host_id] = sighting.joined(self.hosts.get(holder.host_id))
         if not record.reporter:

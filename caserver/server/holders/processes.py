@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle
-from caserver.server.holders.attendance import LINGER, Attendance, reader_of
+from caserver.server.holders.attendance import LINGER, WITHOUT_TOKEN, Attendance, reader_of
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
@@ -20,6 +20,7 @@ from caserver.server.holders.presence import Coverage, Presence, Sighting, Sight
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import GRACE, LostReport, Note, Reported, note_of
+from caserver.server.holders.unrecognized import CallsWithoutToken
 from caserver.server.state.stored.model import CAState
 
 _SINGLE_RUN = "-once"  # enters the IDs of stored skips and dismissals
@@ -39,16 +40,24 @@ class Processes:
         self._records_began_at = records_began_at
         self._failures = StoredFailures(state)
         self.sightings = Sightings()
+        self._calls = CallsWithoutToken()
         self.is_fleeting = False  # only a recent report shows that some process is connected
         self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
 
     def add(self, record: Attendance) -> None:
         """Take the record of a contact."""
-        self.sightings.add(record, self._caller(record.holder), self._coverage.of_record(record, self._now))
+        caller, sighting = self._caller(record.holder), self._coverage.of_record(record, self._now)
+        if record.reporter.startswith(WITHOUT_TOKEN):
+            self._calls.add_call(caller, record.reporter.removeprefix(WITHOUT_TOKEN), sighting)
+        else:
+            self._calls.add_agent(caller, record.reporter)
+            self.sightings.add(record, caller, sighting)
 
     def add_order(self, service: str, holder: str, reporter: str, at: float) -> None:
         """Take an order that only the ledger shows."""
-        key = service, self._caller(holder).at_any_address, reporter
+        caller = self._caller(holder)
+        self._calls.add_agent(caller, reporter)
+        key = service, caller.at_any_address, reporter
         self._orders[key] = max(at, self._orders.get(key, at))
 
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
@@ -98,7 +107,7 @@ class Processes:
         if served_at > report.at:
             contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
-        if process.id and (calls := self.sightings.without_token.get((caller.at_any_address, reporter))):
+        if process.id and (calls := self._calls.of(caller, reporter)):
             process = self._without_token(process, report, calls)
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)

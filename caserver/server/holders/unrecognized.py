@@ -1,18 +1,16 @@
-"""Finds the holder of an agent that calls without a valid token, as with a wrong clock.
-
-Everybody may read the roots, and must not fill the table of contacts. So only an agent with a known name leaves a record.
-"""
+"""Agents that call without a valid token, as with a wrong clock. Such a call shows only a reporter and a place."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import defaultdict
+from functools import cached_property
 from math import inf
-from operator import attrgetter
 
 from caserver.common.environment import Clock
-from caserver.pki.effect_report import ANNOUNCED, TRANSIENT
+from caserver.pki.effect_report import TRANSIENT
 from caserver.server.holders.attendance import AttendanceTable
-from caserver.server.holders.identity import read_holder, read_ledger_name
+from caserver.server.holders.identity import Holder, read_ledger_name
+from caserver.server.holders.presence import Sighting
 from caserver.server.holders.reported import GRACE
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import unexpired
@@ -20,39 +18,61 @@ from caserver.server.state.stored.model import HeldBatch
 
 
 class KnownAgents:
-    """The agents in the ledger and in the contacts. It reads them only when asked, and at most once in each ``GRACE``."""
+    """The reporters whose calls leave a record. Everybody may read the roots, and must not fill the table of contacts."""
 
     def __init__(self, log: Log, contacts: AttendanceTable, clock: Clock) -> None:
         self._log = log
         self._contacts = contacts
         self._clock = clock
         self._read_at = -inf
-        self._by_place: dict[tuple[str, str], str] = {}  # the latest holder, by reporter and ``Holder.place``
-        self._by_name: dict[str, str] = {}  # the same by reporter; empty if it has had several owners
+        self._in_ledger = set[str]()  # a new cluster from a backup has no contacts
 
-    def holder(self, reporter: str, places: Iterable[str]) -> str:
-        """Return the holder that a reporter has last been; empty if that is unknown.
+    def __contains__(self, reporter: str) -> bool:
+        if reporter in ("", TRANSIENT):
+            return False
+        return reporter in self._contacts.reporters or reporter in self._read_ledger()
 
-        Machines from one image may share a reporter. Then only the place tells a deleted host from one that is off.
-        """
+    def _read_ledger(self) -> set[str]:
+        """Return its reporters. It may be large, so they are up to ``GRACE`` old."""
         if self._clock.monotonic() >= self._read_at + GRACE:
-            self._read()
-        at_places = (self._by_place.get((reporter, place)) for place in places if place)
-        return next(filter(None, at_places), self._by_name.get(reporter, ""))
+            batches = unexpired(self._log.state.ledger, now=0)  # all of them, because the clock may be wrong
+            names = set[str]().union(*(batch.holders for batch in batches if isinstance(batch, HeldBatch)))
+            self._read_at, self._in_ledger = self._clock.monotonic(), {read_ledger_name(name)[1] for name in names}
+        return self._in_ledger
 
-    def _read(self) -> None:
-        self._read_at, self._by_place, self._by_name = self._clock.monotonic(), {}, {}
-        for text, reporter in self._agents():
-            if reporter != TRANSIENT and ANNOUNCED.fullmatch(reporter):
-                holder, former = read_holder(text), self._by_name.get(reporter, text)
-                self._by_place[reporter, holder.place] = text
-                self._by_name[reporter] = text if read_holder(former).owner == holder.owner else ""
 
-    def _agents(self) -> Iterator[tuple[str, str]]:
-        """Yield holder and reporter, the latest last. A new cluster from a backup has only the ledger."""
-        batches = unexpired(self._log.state.ledger, now=0)  # all of them, because the clock may be wrong
-        held = sorted((batch for batch in batches if isinstance(batch, HeldBatch)), key=attrgetter("index"))
-        latest_first = dict.fromkeys(name for batch in reversed(held) for name in batch.holders)
-        yield from map(read_ledger_name, reversed(latest_first))
-        for record in sorted(self._contacts, key=attrgetter("began_at")):
-            yield record.holder, record.reporter
+class CallsWithoutToken:
+    """Assigns these calls to the agents of one census.
+
+    Machines from one image may share a reporter. A call counts for each of them that has been at its place. From a new place
+    it counts for all, because a skip would cut off the one that calls.
+    """
+
+    def __init__(self) -> None:
+        self._agents = list[tuple[Holder, str]]()
+        self._calls = defaultdict[tuple[str, str], list[Sighting]](list)  # by reporter and place
+
+    def add_agent(self, holder: Holder, reporter: str) -> None:
+        """Enter an agent at a place from which it has called with a valid token."""
+        self._agents.append((holder, reporter))
+
+    def add_call(self, caller: Holder, reporter: str, sighting: Sighting) -> None:
+        """Enter a contact without a valid token."""
+        self._calls[reporter, caller.place].append(sighting)
+
+    def of(self, holder: Holder, reporter: str) -> list[Sighting]:
+        """Return the calls that may be those of an agent. Enter everything before the first question."""
+        return [*self._assigned.get((holder.at_any_address, reporter), ()), *self._assigned.get((None, reporter), ())]
+
+    @cached_property
+    def _assigned(self) -> dict[tuple[Holder | None, str], list[Sighting]]:
+        """The calls by agent; those from a new place have no holder."""
+        holders = defaultdict[tuple[str, str], set[Holder | None]](set)
+        for holder, reporter in self._agents if self._calls else ():
+            if (reporter, holder.place) in self._calls:
+                holders[reporter, holder.place].add(holder.at_any_address)
+        assigned = defaultdict[tuple[Holder | None, str], list[Sighting]](list)
+        for (reporter, place), calls in self._calls.items():
+            for each in holders.get((reporter, place), (None,)):
+                assigned[each, reporter] += calls
+        return assigned

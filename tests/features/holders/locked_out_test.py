@@ -80,7 +80,7 @@ async def test_a_skip_does_not_outlast_its_calls(fleet):
     assert names((await fleet.status())["Blockers"]) == [("host web-1", "Away")]
 
 
-async def test_the_calls_count_for_the_latest_token_of_an_agent(fleet):
+async def test_the_calls_count_for_each_token_that_an_agent_has_had(fleet):
     former = await fleet.reporting(await fleet.token(), reporter=REPORTER)
     former.is_running = False
     latest = await fleet.reporting(await fleet.token(), reporter=REPORTER)
@@ -90,7 +90,9 @@ async def test_the_calls_count_for_the_latest_token_of_an_agent(fleet):
     query = await knock(fleet)
     await fleet.pass_time(QUIET)
 
-    assert [latest.id in holder for holder, reason in await blockers(fleet) if reason == "NoToken"] == [True]
+    assert {(holder.split()[1], reason) for holder, reason in await blockers(fleet)} == {
+        (each.id, "NoToken") for each in (former, latest)
+    }
     query.cancel()
 
 
@@ -106,9 +108,9 @@ async def test_it_is_known_after_a_loss_of_the_records(fleet):
 
 
 async def test_it_fails_although_none_of_its_contacts_lasts(fleet):
-    web = await locked_out(fleet)
+    await locked_out(fleet)
     contacts = fleet.world.node.receipts.presence
-    contacts.note_call(f"host {web.id} at 192.0.2.7", WITHOUT_TOKEN + REPORTER)
+    contacts.note_call("address 192.0.2.7", WITHOUT_TOKEN + REPORTER)
     await fleet.pass_time(LINGER + 1)
 
     query = await knock(fleet)
@@ -152,23 +154,48 @@ async def test_a_connected_agent_is_not_blamed_for_calls_under_its_name(fleet):
     query.cancel()
 
 
-@pytest.mark.parametrize(
-    ("reporter", "name", "has_twin", "is_noted"),
-    [
-        (REPORTER, "a", True, True),
-        (REPORTER, "moved", False, True),
-        (REPORTER, "moved", True, False),
-        ("d" * 16, "a", False, False),
-    ],
-)
-async def test_only_a_call_that_fits_one_known_agent_leaves_a_record(fleet, reporter, name, has_twin, is_noted):
-    agents = [await fleet.reporting(await fleet.token(), reporter=REPORTER, name=each) for each in "ab"[: 1 + has_twin]]
-    await fleet.stop(*agents)
-    before = fleet.world.node.receipts.number
+async def test_a_connected_twin_at_its_address_does_not_hide_it(fleet):
+    web = await fleet.checked("web-1", reporter=REPORTER)
+    await fleet.pass_time(5)
+    await fleet.checked("web-2", reporter=REPORTER)
+    await fleet.stop(web)
 
-    query = await knock(fleet, reporter, f"&holder={name}")
-    assert (fleet.world.node.receipts.number > before) == is_noted
+    query = await knock(fleet)
     await fleet.pass_time(QUIET)
 
-    assert [holder[-4:] for holder, reason in await blockers(fleet) if reason == "NoToken"] == ["on a"] * is_noted
+    assert await blockers(fleet) == FAILING
+    query.cancel()
+
+
+async def test_a_new_agent_is_known_at_once(fleet):
+    stranger = await knock(fleet, "d" * 16)
+    web = await fleet.checked("web-1", reporter=REPORTER)
+    web.is_running = False
+
+    query = await knock(fleet)
+    await fleet.pass_time(2 * QUIET)
+
+    assert await blockers(fleet) == FAILING
+    query.cancel()
+    stranger.cancel()
+
+
+@pytest.mark.parametrize(("name", "failing"), [("a", "a"), ("b", "b"), ("moved", "ab")])
+async def test_a_call_counts_for_the_twin_at_its_place_or_else_for_all(fleet, name, failing):
+    await fleet.stop(*[await fleet.reporting(await fleet.token(), reporter=REPORTER, name=each) for each in "ab"])
+
+    query = await knock(fleet, more=f"&holder={name}")
+    await fleet.pass_time(QUIET)
+
+    assert sorted(holder[-1] for holder, reason in await blockers(fleet) if reason == "NoToken") == [*failing]
+    query.cancel()
+
+
+async def test_a_call_under_an_unknown_name_leaves_no_record(fleet):
+    await locked_out(fleet)
+    before = fleet.world.node.receipts.number
+
+    query = await knock(fleet, "d" * 16)
+
+    assert fleet.world.node.receipts.number == before
     query.cancel()
