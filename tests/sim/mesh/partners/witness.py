@@ -64,6 +64,7 @@ class PartnerWitness(Witness):
         self._gone_at: dict[Certificate, float] = {}  # our withdrawals
         self._hurried_at = -inf  # a step of a withdrawal during a fault
         self._calm_at = 0.0
+        self._replaced_at = -inf  # of the servers, by a new cluster
         self._failed_at = 0.0  # the last time at which our servers could not fetch
         self._authorities: HttpsCA | None = None  # of the partner
 
@@ -110,7 +111,7 @@ class PartnerWitness(Witness):
         if command is None or partner is None:
             self._heard.clear()
         if command is None:
-            self._is_removed = False
+            self._is_removed, self._replaced_at = False, self._loop.lived
         elif isinstance(command, RemovePartner) and before and not partner:
             self._is_removed, self._ended = True, {*self._additions}
         elif isinstance(command, AddPartner) and _entry(before) != _entry(partner):
@@ -178,7 +179,8 @@ class PartnerWitness(Witness):
 
     @property
     def _passing(self) -> float:
-        return NOTICE if self._world.has_faults and self._world.has_own_faults else _PASSING
+        is_new = self._loop.lived < self._replaced_at + NOTICE  # an agent between two queries has seen no server end
+        return NOTICE if is_new or (self._world.has_faults and self._world.has_own_faults) else _PASSING
 
     def is_named(self, service: str, known: Known) -> bool:
         """Whether a service must have the bundle by now."""
