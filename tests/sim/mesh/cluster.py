@@ -182,7 +182,8 @@ class Server:
             return
         world, level = self._world, self._cluster.machine.state.level
         has_peer = level >= SHARED_FROM and any(each.runs for each in self._cluster.servers.values())
-        if not (has_peer or (level >= PRESENCE_LEVEL and self.disk is self._former_disk)):
+        has_records = has_peer or (level >= PRESENCE_LEVEL and self.disk is self._former_disk)
+        if self._cluster.machine.state.leaves_index and not has_records:
             self._cluster.losses.lose_records()
         self._former_disk = self.disk
         self.process = world.process(self.name)

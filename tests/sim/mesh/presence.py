@@ -44,7 +44,8 @@ class PresenceWitness:
 
     def look(self) -> None:
         world = self._world
-        self._refused_at |= {host: world.loop.lived for host in world.hosts if host.refuses_roots}
+        if world.witness.has_returned_root:
+            self._refused_at |= {host: world.loop.lived for host in world.hosts if host.refuses_roots}
         if world.loop.lived < self._looked_at + EVERY:
             return
         self._looked_at = world.loop.lived

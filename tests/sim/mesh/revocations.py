@@ -225,9 +225,6 @@ class Revocations:
         if not world.cluster.takes_reports:
             world.counts["exempt: the servers of a revocation take no reports"] += 1
             return False
-        if self._is_overtaken:
-            world.counts["exempt: `withdraw` has overtaken a revocation, and waits for no holder"] += 1
-            return False
         if world.has_wrong_servers():
             world.counts["exempt: a wrong clock of a server decides who holds a valid leaf"] += 1
             return False
@@ -257,9 +254,12 @@ class Revocations:
         return found
 
     def _has_lapsed(self, program: Service) -> bool:
-        """Whether its leaf has expired while its agent is out of contact. It is no holder then, and all peers refuse it."""
-        world = self._world
-        return program.loaded.chain[0].ends < world.loop.wall and not world.presence.can_call(program.host)
+        """Whether its leaves have expired while its agent is out of contact. It is no holder then, and all peers refuse it."""
+        world, host = self._world, program.host
+        if program.loaded.chain[0].ends >= world.loop.wall or world.presence.can_call(host):
+            return False
+        written = host.in_files(program.name)
+        return written is None or written.chain[0].ends < world.loop.wall
 
     def _is_lost(self, program: Service) -> bool:
         """Whether its host is deleted; or a restore has lost its leaf, and its agent has not reported since."""
@@ -279,7 +279,10 @@ class Revocations:
                 world.check("in effect", is_accepted and f"revoke has succeeded, but {server} accepts a stolen leaf")
             for client in programs:
                 fault = by_both(client.loaded.chain, server.loaded.roots, now)
-                world.check("in effect", fault and f"revoke has succeeded, but {server} refuses {client}: {fault}")
+                if fault and self._is_overtaken:
+                    world.counts["exempt: `withdraw` has overtaken a revocation, and waits for no holder"] += 1
+                else:
+                    world.check("in effect", fault and f"revoke has succeeded, but {server} refuses {client}: {fault}")
 
     def _check_listed(self, listed: list[Service]) -> None:
         (active,) = from_pem(self._world.cluster.machine.state.active_root.pem)

@@ -56,6 +56,7 @@ class Witness:
         self.roots: Certificates = ()  # of the servers
         self._roots_index = 0
         self._ever_listed: set[Certificate] = set()
+        self.has_returned_root = False  # the servers have listed a root again that they had removed
         self.withdrawn: set[Certificate] = set()
         self._recorded: set[Certificate] = set()  # withdrawn by the present cluster, above level 1
         self._withdrawn_at = 0.0
@@ -78,6 +79,7 @@ class Witness:
             return
         before, self._roots_index = self.roots, state.roots_index
         self.roots = tuple(from_pem(each.pem)[0] for each in state.roots)
+        self.has_returned_root |= not self._ever_listed.isdisjoint({*self.roots} - {*before})
         self._ever_listed.update(self.roots)
         chain = from_pem("".join(state.active_root.intermediates)) if state.active_root else ()
         self._world.note(f"== {type(command).__name__}: roots {self.roots}, chain {chain}")

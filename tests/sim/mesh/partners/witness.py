@@ -126,7 +126,7 @@ class PartnerWitness(Witness):
             self._ever_named.update(partner.services)
             if before and before.bundle != partner.bundle and command is not None:
                 heard = self._world.other.witness._recorded & {*before.bundle.roots} - {*partner.bundle.roots}
-                self._heard_at = self._loop.lived if heard else self._heard_at
+                self._heard_at = self._loop.lived if heard - self._heard else self._heard_at
                 self._heard |= heard
 
     def received(self, host: Host, path: str, body: bytes) -> None:

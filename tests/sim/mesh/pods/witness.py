@@ -81,7 +81,9 @@ class PodWitness(Witness):
     def _has_forgotten_pods(self) -> bool:
         """Whether a wrong clock has emptied the ledger, and a restart of the servers would leave no trace of the pods."""
         cluster = self._world.cluster
-        return cluster.leader.clock.error > 30 and cluster.machine.state.level < PRESENCE_LEVEL
+        ends = (from_pem(pod.chain)[0].ends for pod in self._world.kubernetes.kubelets.running)
+        is_early = any(self._loop.wall < end <= cluster.leader.clock.wall for end in ends)
+        return is_early and cluster.machine.state.level < PRESENCE_LEVEL
 
     def _check_plan(self, before: Certificates) -> None:
         now, known = self._loop.wall, {each.serial for each in self._world.receipts()}
@@ -193,13 +195,15 @@ class PodWitness(Witness):
         """Return why pods may lack a root."""
         if not pods:
             return ""
-        if self._world.has_faults and all(from_pem(pod.chain)[0].ends < self._loop.wall for pod in pods):
+        leaves = (from_pem(chain)[0] for pod in pods for chain in (pod.chain, pod.issued) if chain)
+        is_behind = not {*self.roots} <= {*roots}
+        if self._world.has_faults and is_behind and all(leaf.ends < self._loop.wall for leaf in leaves):
             return _OUTLASTED  # they are no holders, so no change has waited for them
         if self._is_replaced and roots != self._bundle:
             return "somebody has replaced the bundle"
         is_abrupt = self.is_abrupt or len(self.abrupt) > self._abrupt_before or all(map(self.warned.get, pods))
         is_held_back = isinstance(owner, Pod) and not {*roots}.isdisjoint(self._bundle)
-        if is_abrupt and not is_held_back and not {*self.roots} <= {*roots}:
+        if is_abrupt and not is_held_back and is_behind:
             return "a pod has not got the roots after an abrupt change"
         return ""
 

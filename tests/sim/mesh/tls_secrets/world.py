@@ -179,6 +179,7 @@ class SecretWorld(world.World):
         is_quick = self.plan.seed % 2  # then no checked pod hides a step that comes too early for the other one
         self.begin(pods=[replace(pod, sync=(1, 3)) if is_quick and pod.service else pod for pod in PODS])
         for episode in self.plan.episodes:
+            self._unread.clear()
             self._disturb(episode)
             self.until(lambda: not self.is_revoking and self.is_settled, _FINISHED, "finishes")
             self.until(self._is_clear, SETTLED, "finishes")
