@@ -215,7 +215,7 @@ class Revocations:
         if not self._can_judge():
             return
         if is_unfinished:
-            self._check_listed(listed)
+            self._check_listed(listed, has_unknown=bool(result["Unknown"]))
         else:
             passed = [program for program in listed if force or _is_skipped(result, program)]
             self._check_effect([program for program in self._holders() if program not in passed])
@@ -284,11 +284,16 @@ class Revocations:
                 else:
                     world.check("in effect", fault and f"revoke has succeeded, but {server} refuses {client}: {fault}")
 
-    def _check_listed(self, listed: list[Service]) -> None:
-        (active,) = from_pem(self._world.cluster.machine.state.active_root.pem)
+    def _check_listed(self, listed: list[Service], *, has_unknown: bool) -> None:
+        world = self._world
+        (active,) = from_pem(world.cluster.machine.state.active_root.pem)
         for each in self._holders():
             is_hidden = each.way and active not in each.loaded.roots and each not in listed
-            self._world.check("listed", is_hidden and f"{each} lacks the new root, and revoke does not list it")
+            is_unknown = has_unknown and not world.presence.can_call(each.host)
+            if is_hidden and is_unknown and world.cluster.losses.has_unrecorded(each.name, each.loaded.chain[0].begins):
+                world.event("exempt: a silent holder without a record is among the unknown ones")
+            else:
+                world.check("listed", is_hidden and f"{each} lacks the new root, and revoke does not list it")
 
     def look(self) -> None:
         """Let the programs call each other."""

@@ -93,3 +93,8 @@ class Losses:
     def is_unrecorded(self, leaf: Leaf) -> bool:
         """Whether the ledger names no holder of a leaf, and all servers have lost their records since its issuance."""
         return self._issued_at.get(leaf, inf) <= self._records_lost_at
+
+    def has_unrecorded(self, service: str, not_before: float) -> bool:
+        """Whether the leaf of a program is such a leaf."""
+        leaves = (each for each in self._issued_at if (each.service, each.not_before) == (service, not_before))
+        return any(map(self.is_unrecorded, leaves))
