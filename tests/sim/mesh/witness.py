@@ -129,7 +129,10 @@ class Witness:
         self._world.check("given", others and f"{host} got {others}, but was given {sorted(host.given)}")
 
     def started(self, host: Host) -> None:
-        self._seen[host].started_at, self._seen[host].news = self._loop.lived, -1
+        seen = self._seen[host]
+        seen.started_at, seen.news = self._loop.lived, -1
+        # The former process may have served more than it could write, as with a full disk.
+        seen.held |= {(service, "socket"): held for (service, place), held in seen.held.items() if place == "files"}
 
     def answered_at(self, host: Host) -> float:
         return self._seen[host].answered_at
