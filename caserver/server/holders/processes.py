@@ -50,13 +50,13 @@ class Processes:
         if record.reporter.startswith(WITHOUT_TOKEN):
             self._calls.add_call(caller, record.reporter.removeprefix(WITHOUT_TOKEN), sighting)
         else:
-            self._calls.add_agent(caller, record.reporter)
+            self._calls.add_agent(caller, record.reporter, sighting)
             self.sightings.add(record, caller, sighting)
 
     def add_order(self, service: str, holder: str, reporter: str, at: float) -> None:
         """Take an order that only the ledger shows."""
         caller = self._caller(holder)
-        self._calls.add_agent(caller, reporter)
+        self._calls.add_agent(caller, reporter, Sighting(Presence.AWAY, int(at), at))
         key = service, caller.at_any_address, reporter
         self._orders[key] = max(at, self._orders.get(key, at))
 
@@ -165,7 +165,7 @@ class Processes:
             return process
         self.is_fleeting = True
         # After each failed order it tries another server, so none of its contacts may last.
-        has_moved = any(each.last_at > process.sighting.last_at for each in calls if each not in lasting)
+        has_moved = any(each.last_at > process.sighting.last_at for each in calls if each.presence is Presence.AWAY)
         is_failing = has_moved or any(abs(self._now - each.called_at) >= GRACE for each in lasting)
         return replace(
             process,

@@ -10,7 +10,7 @@ from caserver.common.environment import Clock
 from caserver.pki.effect_report import TRANSIENT
 from caserver.server.holders.attendance import AttendanceTable
 from caserver.server.holders.identity import Holder, read_ledger_name
-from caserver.server.holders.presence import Sighting
+from caserver.server.holders.presence import Presence, Sighting
 from caserver.server.holders.reported import GRACE
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import unexpired
@@ -44,17 +44,17 @@ class KnownAgents:
 class CallsWithoutToken:
     """Assigns these calls to the agents of one census.
 
-    Machines from one image may share a reporter. A call counts for each of them that has been at its place. From a new place
-    it counts for all, because a skip would cut off the one that calls.
+    Machines from one image may share a reporter. A call counts for each of them that is not connected, and was last at its
+    place. If there is none, it counts for all, because a skip would cut off the one that calls.
     """
 
     def __init__(self) -> None:
-        self._agents = list[tuple[Holder, str]]()
+        self._agents = list[tuple[Holder, str, Sighting]]()
         self._calls = defaultdict[tuple[str, str], list[Sighting]](list)  # by reporter and place
 
-    def add_agent(self, holder: Holder, reporter: str) -> None:
-        """Enter an agent at a place from which it has called with a valid token."""
-        self._agents.append((holder, reporter))
+    def add_agent(self, holder: Holder, reporter: str, sighting: Sighting) -> None:
+        """Enter a contact with a valid token."""
+        self._agents.append((holder, reporter, sighting))
 
     def add_call(self, caller: Holder, reporter: str, sighting: Sighting) -> None:
         """Enter a contact without a valid token."""
@@ -66,13 +66,22 @@ class CallsWithoutToken:
 
     @cached_property
     def _assigned(self) -> dict[tuple[Holder | None, str], list[Sighting]]:
-        """The calls by agent; those from a new place have no holder."""
-        holders = defaultdict[tuple[str, str], set[Holder | None]](set)
-        for holder, reporter in self._agents if self._calls else ():
-            if (reporter, holder.place) in self._calls:
-                holders[reporter, holder.place].add(holder.at_any_address)
+        """The calls by agent; those that count for all have no holder."""
+        holders = self._absent()
         assigned = defaultdict[tuple[Holder | None, str], list[Sighting]](list)
         for (reporter, place), calls in self._calls.items():
             for each in holders.get((reporter, place), (None,)):
                 assigned[each, reporter] += calls
         return assigned
+
+    def _absent(self) -> dict[tuple[str, str], list[Holder]]:
+        """Return the agents that may have called, by reporter and last place."""
+        reporters = {reporter for reporter, _ in self._calls}
+        contacts = [each for each in self._agents if each[1] in reporters] if reporters else []
+        contacts.sort(key=lambda each: (each[2].presence is Presence.CONNECTED, each[2].called_at))
+        latest = {(holder.at_any_address, reporter): (holder.place, seen) for holder, reporter, seen in contacts}
+        absent = defaultdict[tuple[str, str], list[Holder]](list)
+        for (holder, reporter), (place, seen) in latest.items():
+            if seen.presence is not Presence.CONNECTED:
+                absent[reporter, place].append(holder)
+        return absent

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from caserver.pki.effect_report import TRANSIENT
 from caserver.server.holders.attendance import LINGER, WITHOUT_TOKEN
 from caserver.server.holders.reported import GRACE
 from tests.testkit.api import checked_fleet
@@ -191,11 +192,53 @@ async def test_a_call_counts_for_the_twin_at_its_place_or_else_for_all(fleet, na
     query.cancel()
 
 
-async def test_a_call_under_an_unknown_name_leaves_no_record(fleet):
+async def test_twins_are_told_apart_after_a_loss_of_the_records(fleet):
+    await fleet.stop(*[await fleet.reporting(await fleet.token(), reporter=REPORTER, name=each) for each in "ab"])
+    fleet.restart_servers()
+
+    query = await knock(fleet, more="&holder=a")
+    await fleet.pass_time(2 * QUIET)
+
+    assert [holder[-1] for holder, reason in await blockers(fleet) if reason == "NoToken"] == ["a"]
+    query.cancel()
+
+
+@pytest.mark.parametrize("has_moved_on", [False, True])
+async def test_it_may_get_the_address_of_a_twin_that_is_connected_or_has_moved_on(fleet, has_moved_on):
     await locked_out(fleet)
+    twin = await fleet.checked("web-2", reporter=REPORTER)
+    await fleet.stop(twin)
+    contacts, address = fleet.world.node.receipts.presence, "192.0.2.7"
+    contacts.begin(f"host {twin.id} at {address}", REPORTER)
+    if has_moved_on:
+        contacts.end(f"host {twin.id} at {address}", REPORTER)
+        contacts.note_call(f"host {twin.id} at 192.0.2.8", REPORTER)
+
+    contacts.begin(f"address {address}", WITHOUT_TOKEN + REPORTER)
+    await fleet.pass_time(QUIET)
+
+    assert FAILING[0] in await blockers(fleet)
+
+
+async def test_an_ended_call_from_another_place_does_not_hide_a_lasting_one(fleet):
+    await locked_out(fleet)
+    contacts = fleet.world.node.receipts.presence
+
+    contacts.begin("address 192.0.2.7", WITHOUT_TOKEN + REPORTER)
+    contacts.note_call("address 192.0.2.8", WITHOUT_TOKEN + REPORTER)
+    await fleet.pass_time(QUIET)
+
+    assert await blockers(fleet) == FAILING
+
+
+@pytest.mark.parametrize("reporter", ["d" * 16, TRANSIENT, ""])
+async def test_a_call_without_the_name_of_a_known_agent_leaves_no_record(fleet, reporter):
+    web = await locked_out(fleet)
+    for each in (TRANSIENT, ""):
+        fleet.world.node.receipts.presence.note_call(f"host {web.id} at 192.0.2.7", each)
     before = fleet.world.node.receipts.number
 
-    query = await knock(fleet, "d" * 16)
+    query = await knock(fleet, reporter)
 
     assert fleet.world.node.receipts.number == before
     query.cancel()

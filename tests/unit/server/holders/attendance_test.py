@@ -10,7 +10,7 @@ from tests.testkit.doubles.fakes import ManualClock
 def test_a_caller_with_many_names_or_services_displaces_only_its_own_records():
     table = AttendanceTable(most=100)
     honest = Attendance("token a at ::1", "1", "n1", at=1.0)
-    expired = Attendance("token b at ::1", "1", "n1", left_at=5)
+    expired = Attendance("token b at ::1", "2", "n1", left_at=5)
     orphaned = Attendance("token d at ::1", "1", "n1", "a stopped server", at=0.5)
     flood = [Attendance(f"token c on {name}", "1", "n1", at=2.0, services=("x",) * 9) for name in range(500)]
 
@@ -18,6 +18,7 @@ def test_a_caller_with_many_names_or_services_displaces_only_its_own_records():
         table.add(record, number, expired_at=5)
 
     assert (honest in table, expired in table or orphaned in table, len([*table]) <= 11) == (True, False, True)
+    assert table.reporters == {"1"}
 
 
 def test_only_the_latest_record_of_a_contact_is_passed_on():
