@@ -86,8 +86,8 @@ def _backup(world: World) -> Backup:
 
 
 def upgrade(world: World) -> None:
-    world.cluster.known_level = HIGHEST_LEVEL
-    world.cluster.refresh()
+    if world.cluster.known_level < HIGHEST_LEVEL:
+        install_release(world)
     world.operator.call("PUT", "/v1/operator/upgrade/finish")
 
 
