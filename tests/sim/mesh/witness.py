@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 NOTICE = 70.0  # seconds until an agent reports silent servers: 36 for its own, 30 for the others
 FILES = 5.5  # seconds between two checks of the files by the agent
 _HEARING = 1.5  # seconds; agents pause for one between two blocking queries
+_RESTING = 6.5  # seconds; after an answer they pause for up to six, while a command is about to end
 _WRITING = 0.1  # seconds from an answer to the files
 
 
@@ -230,7 +231,8 @@ class Witness:
         world.check("health", fault and f"{name} reports health, but {fault}")
         # A new cluster does not know former withdrawals until the operator has repeated them.
         known = self.withdrawn if self.is_calm else self._recorded
-        if known and self._loop.lived > self._withdrawn_at + _HEARING:
+        rested_at = min(self._seen[host].answered_at, self._withdrawn_at) + _RESTING
+        if known and self._loop.lived > max(self._withdrawn_at + _HEARING, rested_at):
             kept = known.intersection(held.roots)
             world.check("withdrawn", kept and f"{name} still trusts {kept}")
         self.healthy.setdefault(held, name)
