@@ -11,6 +11,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Self
 
+from caserver.remedies import Remedy
+
 
 class ErrorCode(StrEnum):
     """The stable name of an error. A row has the name, its meaning, and the values that always come with it."""
@@ -81,6 +83,15 @@ class CaserverError(Exception):
         super().__init__(detail)
         self.detail = str(detail)  # a ``Note`` would travel as an object
         self.values: Mapping[str, str] = {}
+        self.bare_detail = self.detail  # without the remedy
+        self.remedy: Remedy | None = None  # it stays on this server; callers get it as a part of the text
+
+    def with_remedy(self, remedy: Remedy) -> Self:
+        """End the text with this remedy, in place of a former one. A finding of health shows the two parts separately."""
+        self.remedy = remedy
+        self.detail = f"{self.bare_detail}; {remedy}"
+        self.args = (self.detail,)
+        return self
 
     def with_code(self, code: ErrorCode, /, **values: str) -> Self:
         """Give this error a finer code than that of its class. The caller gets the values, so each must be in the text."""

@@ -24,7 +24,7 @@ DECISIONS_MAX = 20  # in one function, with conditional expressions, comprehensi
 EXPORTS_MAX = 8  # names that a package's __init__ offers
 BANNED_NAMES = {"utils", "util", "helpers", "helper", "common", "manager", "base", "types", "misc", "service"}
 
-# Each wing, with the wings that it may import. ``commands`` and ``errors`` are files that all may import.
+# Each wing, with the wings that it may import. ``commands``, ``errors`` and ``remedies`` are files that all may import.
 WINGS = {
     "__main__": {"cli"},
     "cli": {"server", "host", "client", "health", "pki", "common"},
@@ -36,6 +36,7 @@ WINGS = {
     "common": set(),
     "commands": set(),
     "errors": set(),
+    "remedies": set(),
     "former": set(),
 }
 # The rooms of a wing, top to bottom. Imports go downwards, or stay within one room.
@@ -265,7 +266,7 @@ def layer_fault(importer: str, imported: str) -> str | None:
         if within(importer, f"caserver.{above}") and within(imported, f"caserver.{below}"):
             return f"{importer} imports {imported}: {reason}"
     if wing(importer) != wing(imported):
-        is_allowed = wing(imported) in {*WINGS[wing(importer)], "commands", "errors"}
+        is_allowed = wing(imported) in {*WINGS[wing(importer)], "commands", "errors", "remedies"}
     else:
         is_entry = importer == "caserver.cli"  # ``main`` stands above the rooms
         is_allowed = is_entry or wing(importer) not in ROOMS or floor(importer) <= floor(imported)
@@ -295,6 +296,7 @@ def test_the_machine_loads_no_parser_clock_or_keyring() -> None:
     assert {name for name in own if not re.match(r"caserver\.server\.state\.(machine|stored)\.", name)} == {
         *MACHINE_MAY_LOAD,
         "caserver.errors",
+        "caserver.remedies",
         "caserver.former",
     }
     assert not own & AMBIENT_OWNERS
