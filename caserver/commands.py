@@ -1,15 +1,9 @@
-"""The table of all commands: the name of each, its released spelling, and the module of ``cli`` that implements it.
-
-Messages of the API, of the Python client and in logs name commands in the released spelling. Programs match on these texts, and the
-command line of every release can run that spelling. A command translates such a sentence with ``cli.wording.references``.
-"""
+"""The table of all commands: the name of each, its released spelling, and the module of ``cli`` that implements it."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import Enum
-from functools import cache
 from typing import NamedTuple
 
 _LISTING = ("list", "status")
@@ -169,41 +163,3 @@ ROWS = (
 )
 # Released spelling -> name, for the commands that have both.
 RENAMED: Mapping[str, str] = {row.released: row.name for row in ROWS if row.released not in ("", row.name)}
-
-
-def with_short_names(text: str) -> str:
-    """Return a message with each released spelling of a command replaced by its name."""
-    names = names_in_messages()
-    pattern = spellings(each for each in names if each in text)  # the pattern for all takes long to compile
-    return re.sub(pattern, lambda found: f"caserver {names[found[1] or found[2]]}", text)
-
-
-@cache
-def names_in_messages() -> Mapping[str, str]:
-    """Return ``RENAMED``, and the names for the last words of released spellings, as in "give it to `partner add`"."""
-    names: dict[str, list[str]] = {}
-    for released, name in RENAMED.items():
-        for ending in (released.split(" ", count)[-1] for count in range(1, released.count(" ") + 1)):
-            names.setdefault(ending, []).append(name)
-    endings = {
-        ending: name
-        for ending, (name, *others) in names.items()
-        if re.search("[ -]", ending) and not others and not name.endswith(ending)
-    }
-    return endings | dict(RENAMED)
-
-
-def spellings(keys: Iterable[str]) -> str:
-    """Return a pattern with these keys of ``names_in_messages`` in group 1 or 2. It is valid JavaScript, too, for the page.
-
-    Words that may be ordinary English match only after "caserver" or a backtick.
-    """
-    longest_first = sorted(keys, key=len, reverse=True)
-    whole = _one_of(each for each in longest_first if each in RENAMED)
-    alone = _one_of(each for each in longest_first if each in RENAMED and each.count(" ") > 1)
-    quoted = _one_of(each for each in longest_first if re.search("[ -]", each))
-    return rf"(?<![\w-])(?:caserver ({whole})|({alone}|(?<=`)(?:{quoted})))(?![\w-])"
-
-
-def _one_of(texts: Iterable[str]) -> str:
-    return "|".join(texts) or "(?!)"  # without texts, nothing matches

@@ -23,7 +23,6 @@ from caserver.cli.printers.streams import OutputFailed, flush
 from caserver.cli.released.printer import FrozenPrinter, KeptNamePrinter
 from caserver.cli.wording.causes import capitalized
 from caserver.cli.wording.printer import Printer, printer, printing_with
-from caserver.cli.wording.references import translated
 from caserver.client import ClientError
 from caserver.commands import System
 from caserver.common.systems import WrongSystem, require
@@ -87,7 +86,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     try:
         parsed = command.parse(arguments)
     except UsageError as exc:
-        complain(printer().unparsed(exc.message, usage))
+        complain(printer().unparsed(str(exc), usage))
         return EXIT_FAILED
     if parsed.help_wanted:
         say(overview.command_help(command.words))
@@ -98,9 +97,9 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         _require_system(command, parsed)
         return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
-        complain(f"{exc.message}\n{usage}")
+        complain(f"{exc}\n{usage}")
     except CommandFailed as exc:
-        complain(exc.message if command.words == row.released else _explained(exc))
+        complain(str(exc) if command.words == row.released else _explained(exc))
     except WrongSystem as exc:
         complain(f"{exc}.")
     except ClientError as exc:
@@ -124,5 +123,5 @@ def _explained(failure: CommandFailed) -> str:
     if isinstance(failure, CallFailed) and may_lack_root(failure):
         with suppress(ClientError):  # an answer that is not JSON
             if why := why_no_root(failure.api):
-                return "\n".join(capitalized(line) for line in (NO_TOKENS, *translated(why).splitlines()))
-    return failure.message
+                return "\n".join(capitalized(line) for line in (NO_TOKENS, *why.splitlines()))
+    return str(failure)

@@ -78,7 +78,7 @@ _TOKEN = re.compile(r"[\x20-\x7e]*")
 _UNFIT = re.compile(r"[\x00-\x20\x7f]")  # in an address; urlsplit silently drops some of them
 _UNANSWERED = "no server answered it, and a change may have been made"
 _PROXY_REMEDIES = {  # by the status of an error page in HTML, which no server sends
-    401: "set CONSUL_HTTP_AUTH to its user:password",
+    401: "set CASERVER_HTTP_AUTH to its user:password",
     404: "check the path in the address",
     413: "raise its limit, in nginx client_max_body_size",
     502: _UNANSWERED,
@@ -136,9 +136,15 @@ class ClientSettings:
         )
 
 
+def variable_in_use(environ: Mapping[str, str], name: str) -> str:
+    """Return the name of the variable that ``variable`` reads, so that a user finds it in the environment."""
+    own, consul = f"CASERVER_{name}", f"CONSUL_{name}"
+    return consul if environ.get(consul) and not environ.get(own) else own
+
+
 def variable(environ: Mapping[str, str], name: str) -> str:
     """Return the variable ``CASERVER_<name>`` or, without it, ``CONSUL_<name>``. One filled from a file has a line end."""
-    text = (environ.get(f"CASERVER_{name}") or environ.get(f"CONSUL_{name}") or "").strip("\ufeff\r\n")
+    text = environ.get(variable_in_use(environ, name), "").strip("\ufeff\r\n")
     try:
         return values.read(_KINDS.get(name), text, lambda _: None)  # like its flag; systemd does not expand ~
     except values.Misread:  # its use fails with a message that names it
@@ -172,7 +178,7 @@ class Client:
         if settings.token is not None and not _TOKEN.fullmatch(settings.token.reveal()):
             raise ClientError(
                 "the token has characters that are not allowed in a header",
-                "give one line of printable ASCII with -token, -token-file, CONSUL_HTTP_TOKEN or CONSUL_HTTP_TOKEN_FILE",
+                "give one line of printable ASCII with -token, -token-file or CASERVER_HTTP_TOKEN_FILE",
             )
         self._has_no_secret = False  # set by ``Authorities``; then a proxy may carry calls that verify no server
         self._through = ""  # names the proxy of the last connection

@@ -83,15 +83,15 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
     if "mismatch" in getattr(exc, "verify_message", ""):
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
     return (
-        "name the CA that signed the server's certificate with -ca-file or CONSUL_CACERT; "
-        "with tls.auto, `caserver operator keyring https-ca` on a server prints it"
+        "name the CA that signed the server's certificate with -ca-file or CASERVER_CACERT; "
+        "with tls.auto, `caserver cluster https-ca` on a server prints it"
     )
 
 
 def _dial_remedy(exc: OSError) -> str:
     if isinstance(exc, socket.gaierror):
-        return "check the address given with -http-addr or CONSUL_HTTP_ADDR"
+        return "check the address given with -http-addr or CASERVER_HTTP_ADDR"
     return (
         "is an agent running there? One that was just started needs a moment, and its log shows errors; "
-        "use -http-addr or CONSUL_HTTP_ADDR for another address"
+        "use -http-addr or CASERVER_HTTP_ADDR for another address"
     )

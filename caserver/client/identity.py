@@ -87,7 +87,7 @@ class Identity:
 
         ``service`` is a name or a SPIFFE ID. The certificate comes from the workload agent at ``socket`` (``unix:///path``),
         from any of the ``servers``, from the files in ``directory``, or from ``source``.
-        Without them, SPIFFE_ENDPOINT_SOCKET or CONSUL_HTTP_ADDR names the place.
+        Without them, SPIFFE_ENDPOINT_SOCKET or CASERVER_HTTP_ADDR names the place.
 
         ``trust_domain`` is the only one to accept. ``state_file`` keeps certificate, key and roots for the next start.
         """

@@ -29,7 +29,7 @@ def _read(path: Path, parse: Callable[[str], T]) -> T:
     except Unreadable as exc:
         raise ClientError(exc.problem, exc.remedy) from exc
     except ValueError as exc:
-        remedy = 'save the whole line "Join:" of `caserver acl join-token create` there, without a line break'
+        remedy = 'save the whole line "Join:" of `caserver invite` there, without a line break'
         if isinstance(exc, InvalidMachineString):
             remedy = "save only the output of `caserver invite -method=NAME` there, without a line break"
         raise ClientError(f"{path} {exc}", remedy) from None

@@ -165,7 +165,7 @@ def former_host_hint(host: str) -> str:
     """Tell the operator what to do after a machine has joined again. Only they know whether it is a clone."""
     return (
         "a join does not delete the former host, because this machine may be a copy. "
-        f"If it still exists and no other machine uses it, run: caserver acl host delete -id={host}"
+        f"If it still exists and no other machine uses it, run: caserver hosts delete -id={host}"
     )
 
 

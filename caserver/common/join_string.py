@@ -18,7 +18,7 @@ from msgspec import Struct
 from caserver.common.text.checked_word import checked_word, find_fields
 from caserver.common.text.fields import Secret
 
-NEW_ONE = "create another one with `caserver acl join-token create`"
+NEW_ONE = "create another one with `caserver invite`"
 _ONLY = "only,"
 _SERVER = re.compile(r"(?:[A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):([0-9]{1,5})")
 _FIELDS = re.compile(rf"({_ONLY})?([^/]+)/([0-9a-f,]*)/([^/]+)/([0-9a-f]+)/([0-9]{{1,11}})/([^/]+)")

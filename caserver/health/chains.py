@@ -11,7 +11,7 @@ _ALL_CONFIRMED = (
     "all known holders have confirmed the new root, but deleted hosts and programs without a leaf do not report"
 )
 _END_OLD_ROOTS = (
-    "Check the remaining programs with doctor -tls, then remove each of these roots: caserver connect ca withdraw ID"
+    "Check the remaining programs with doctor -tls, then remove each of these roots: caserver roots withdraw ID"
 )
 _UNREACHED = "FormerRootsUnreached"
 

@@ -107,7 +107,7 @@ def check_cleanups(cleanups: Iterable[Cleanup], degraded: Iterable[Degradation])
             "CleanupHeld",
             "cleanups",
             f"{next(iter(each['Left']), 'a leftover')} may remain at the provider {each['Provider']}: {each['Reason']}",
-            f"to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget {each['ID']}",
+            f"to keep it, or after you have removed it yourself, run: caserver cleanups forget {each['ID']}",
         )
         for each in cleanups
         if each["Reason"] and each["ID"] not in failed

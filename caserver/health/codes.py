@@ -18,7 +18,7 @@ _WARNING = Severity.WARNING
 _SIGNING = "SigningAtRisk"
 _IN_FINDING = "depends on the cause; the finding has it"
 _RUN_COMMAND = "run the command in the finding"
-_REPAIR_KEY_SET = "let the servers reach that address, or correct it with caserver acl auth-method update"
+_REPAIR_KEY_SET = "let the servers reach that address, or correct it with caserver auth-methods update"
 
 
 class Code(NamedTuple):
@@ -121,7 +121,7 @@ READY_CODES = {
     "CAChainExpired": Code(
         "caserver signs below [your company's root](company-chain.md#renew-the-intermediate), and a certificate in "
         "that chain has expired.",
-        "have a new intermediate signed, or rotate the root; see caserver connect ca forecast",
+        "have a new intermediate signed, or rotate the root; see caserver forecast",
         alert=_SIGNING,
     ),
     "CANotYetValid": Code(
@@ -147,7 +147,7 @@ READY_CODES = {
     "CleanupOwed": Code(
         "The leader has failed to remove caserver's keys or issuers from a former provider. See "
         "[cleanups](health.md#cleanups).",
-        "caserver connect ca cleanup list shows it; see cleanups (caserver help health)",
+        "caserver cleanups shows it; see cleanups (caserver help health)",
         grace=GRACE,
     ),
     "ACLModeDiffers": Code(
@@ -172,7 +172,7 @@ READY_CODES = {
     "NamesOmitted": Code(
         "New leaves lack a DNS name or IP address that their service was given. This can happen [after a "
         "restore](names.md#after-a-restore).",
-        "remove these names, or change the CA configuration; see: caserver connect ca service list",
+        "remove these names, or change the CA configuration; see: caserver services grants",
     ),
     "PartnerBundleStale": Code(
         "The cluster's copy of the roots of a [partner](partners.md) may be outdated or incomplete. Usually, the "
@@ -246,11 +246,11 @@ READY_CODES = {
     ),
     "VaultTokenExpiring": Code(
         "The Vault token expires soon, and cannot be renewed.",
-        "caserver connect ca update Token=@FILE, or use AuthMethod; with TokenFile or a refused login, follow the reason",
+        "caserver config set Token=@FILE, or use AuthMethod; with TokenFile or a refused login, follow the reason",
     ),
     "VaultTokenRejected": Code(
         "The Vault token has expired or was revoked, or Vault refuses the login. No leaves are signed.",
-        "caserver connect ca update Token=@FILE; with AuthMethod or TokenFile, follow the reason",
+        "caserver config set Token=@FILE; with AuthMethod or TokenFile, follow the reason",
         alert=_SIGNING,
     ),
     "VaultFilesRejected": Code(
@@ -385,7 +385,7 @@ CODES = READY_CODES | {
     "HolderFails": Code(
         "A workload agent reports a failure, such as a reload command that fails. While its leaf is valid, a failed order "
         f"of a new leaf is only pending for {GRACE:g} s.",
-        "see: caserver acl host list, or caserver connect ca leaves -search=SERVICE",
+        "see: caserver hosts, or caserver services -search=SERVICE",
         alert="HolderFails",
     ),
     "HolderBreaks": Code(
@@ -399,12 +399,10 @@ CODES = READY_CODES | {
         _WARNING,
         alert="HolderAtRisk",
     ),
-    "HolderBehind": Code(
-        "A holder may lack the present roots.", "see: caserver connect ca leaves -root=former", _WARNING
-    ),
+    "HolderBehind": Code("A holder may lack the present roots.", "see: caserver services -root=former", _WARNING),
     "HoldersUnknown": Code(
         "The servers do not know every holder of an old leaf, or whether a holder still runs.",
-        "check those services with doctor -tls; see: caserver connect ca leaves -root=former",
+        "check those services with doctor -tls; see: caserver services -root=former",
         _WARNING,
     ),
     "HoldersNotCounted": Code(
@@ -435,7 +433,7 @@ CODES = READY_CODES | {
     "RevocationSlow": Code("The signing limit would make a revocation slow.", "raise the signing limit", _WARNING),
     "HostKeyShared": Code(
         "Several machines use the key of one host.",
-        "see caserver acl host list; give each machine its own join string, or revoke a stolen host",
+        "see caserver hosts; give each machine its own join string, or revoke a stolen host",
         _WARNING,
     ),
     "HostsMissing": Code(
@@ -450,12 +448,12 @@ CODES = READY_CODES | {
     ),
     "HostsSilent": Code(
         "Some hosts have not logged in for an hour, and it is unknown whether they run.",
-        "check that they run and reach the servers; delete those that are gone: caserver acl host prune -h",
+        "check that they run and reach the servers; delete those that are gone: caserver hosts prune -h",
         _WARNING,
     ),
     "TokensInherited": Code(
         "A new cluster still accepts the management tokens of the backup from which it started.",
-        "run caserver acl token replace -delete-others",
+        "run caserver tokens replace -delete-others",
         _WARNING,
     ),
     "SecretChangeUnfinished": Code(
@@ -465,7 +463,7 @@ CODES = READY_CODES | {
     ),
     "CleanupHeld": Code(
         "The leader holds a [cleanup](health.md#cleanups) back.",
-        "to keep it, or after you have removed it yourself, run: caserver connect ca cleanup forget ID",
+        "to keep it, or after you have removed it yourself, run: caserver cleanups forget ID",
         _WARNING,
     ),
     "NamesNotPortable": Code(

@@ -226,7 +226,7 @@ def check_revocation(found: Holders, *, settle: float, pause: float) -> Check:
     text += "".join(f"; it also waits {cause}" for cause in _further_waits(found, waits))
     if not waits["BetterLimit"]:
         return Check("revocation", text)
-    remedy = f"raise the signing limit: caserver connect ca update CSRMaxPerSecond={waits['BetterLimit']}"
+    remedy = f"raise the signing limit: caserver config set CSRMaxPerSecond={waits['BetterLimit']}"
     return finding("RevocationSlow", "revocation", text, remedy)
 
 
@@ -268,14 +268,14 @@ def _are_all_skippable(blockers: Blockers) -> bool:
 def revocation_remedy(revocation: RevocationStatus) -> str:
     """Say what an unfinished revocation needs that the leader finishes: the answer of ``/v1/connect/ca/revocation``."""
     blockers = revocation["Blockers"]
-    again = "caserver connect ca revoke -continue"
+    again = "caserver revoke -continue"
     if revocation["OnHold"]:
         return "; ".join(filter(None, [revocation["Fault"], f"to end the hold, run: {again}"]))
     if revocation["Fault"]:
         return f"the leader tries its step again by itself; repair the cause: {revocation['Fault']}"
     if files := revocation["Undelivered"]:
         flags = " ".join(f"-delivered={name}" for name in files)
-        return f"give these partners the output of `caserver connect ca partner export`, then run: {again} {flags}"
+        return f"give these partners the output of `caserver partners export`, then run: {again} {flags}"
     if not (blockers["Total"] or blockers["Unknown"]):
         return "wait; the leader finishes the revocation by itself"
     if _are_all_skippable(blockers):

@@ -1,6 +1,6 @@
 """Find out why services reject a certificate, and say it to the person who must repair it.
 
-``caserver connect ca doctor`` shows these checks. They are pure: certificates, trust bundle and time are arguments.
+``caserver doctor`` shows these checks. They are pure: certificates, trust bundle and time are arguments.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
 
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
-_GET_LEAF = "caserver connect ca leaf -cert-out=leaf.crt -key-out=leaf.key"
+_GET_LEAF = "caserver cert -cert-out=leaf.crt -key-out=leaf.key"
 _BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
 _UNREACHED = "FormerRootsUnreached"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"

@@ -206,7 +206,7 @@ def csr_warnings(pem: str) -> tuple[Note, ...]:
     warning = Note(
         NoteCode.COMMON_NAME_LIKE_HOST,
         f"Java takes the common name {host.value} for a host name, and rejects leaves if the Name Constraints of a "
-        'higher CA exclude it; a name with a space is safe: caserver connect ca csr -subject="/CN=Mesh CA"',
+        'higher CA exclude it; a name with a space is safe: caserver roots csr -subject="/CN=Mesh CA"',
         name=str(host.value),
     )
     return (warning,)

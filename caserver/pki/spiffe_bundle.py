@@ -123,7 +123,10 @@ def read_bundle(text: str, owner: Owner | None = None) -> Contents:
         raise ValueError((*foreign, *faults)[0])
     keys, key_faults, unread = _jwt_keys(document, known)
     if section.document is None and known:
-        keys, key_faults = [*known], ["has only certificates, so the former JWT keys stay until `partner add -replace`"]
+        keys, key_faults = (
+            [*known],
+            ["has only certificates, so the former JWT keys stay until `caserver partners add -replace`"],
+        )
     elif foreign and not {*keys} <= {*known}:  # a key does not say to which trust domain it belongs
         keys = [each for each in keys if each in known]
         key_faults.append("has new JWT keys that may be of that trust domain, too")

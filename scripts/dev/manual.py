@@ -13,7 +13,6 @@ import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from caserver.commands import with_short_names
 from caserver.common.telemetry.metrics import METRICS, Metric
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.setting import Setting
@@ -128,7 +127,7 @@ def _metrics(metrics: Iterable[Metric]) -> str:
 
 
 def _codes() -> str:
-    rows = ((f"`{name}`", _severity(code), code.meaning, with_short_names(code.remedy)) for name, code in CODES.items())
+    rows = ((f"`{name}`", _severity(code), code.meaning, code.remedy) for name, code in CODES.items())
     return _table(("Code", "Severity", "Problem", "Advice of `doctor`"), rows)
 
 

@@ -15,7 +15,6 @@ import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
 from caserver.client import Client, ClientSettings
-from caserver.commands import RENAMED, with_short_names
 from caserver.pki.host_proof import make_proof
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
 from tests.testkit.builders.company import Company
@@ -265,14 +264,6 @@ def test_a_token_without_the_permission_for_hosts_sees_the_features_in_use(clust
         assert not [each for each in asked if re.search("partners|jwt-issuer|hosts", each)]
         for name in ("Partners", "JWT-SVIDs"):
             expect(page.get_by_role("region", name=name)).to_be_hidden()
-
-
-def test_commands_get_their_short_names_as_on_the_command_line(cluster: Cluster, browser: Browser) -> None:
-    messages = [f"run: caserver {each} -x" for each in RENAMED] + ["see `connect ca partner list`", "the agent runs"]
-    respell = "async (texts) => texts.map((await import('./words.js')).respelled)"
-    quoted = 'no host has the name "caserver acl host list"'
-    with opened(browser, cluster.nodes[0], log_in=False) as page:
-        assert page.evaluate(respell, [*messages, quoted]) == [*map(with_short_names, messages), quoted]
 
 
 def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Browser) -> None:

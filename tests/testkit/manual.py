@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import textwrap
 
-from caserver.commands import ROWS, with_short_names
 from tests.testkit.processes.cluster import ROOT
 
 DOCS = ROOT / "caserver" / "docs"
@@ -103,8 +102,6 @@ def is_shown(shown: str, printed: str, varying: str = "") -> bool:
 def compare(command: str, printed: str, *, varying: str = "") -> None:
     """Fail if the manual shows another output for ``command``. Any other string than a ``Typed`` has no shown output."""
     if isinstance(command, Typed) and command.shown:
-        if any(command.startswith(f"caserver {row.name}") for row in ROWS if row.name == row.released):
-            printed = with_short_names(printed)  # as such a command does on a terminal
         assert is_shown(command.shown, printed, varying), (
             f"{command.page} shows for `{command}`:\n{textwrap.indent(command.shown, '  ')}\n"
             f"but it has printed:\n{textwrap.indent(printed, '  ')}"

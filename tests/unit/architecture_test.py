@@ -140,7 +140,6 @@ OWNERS = {
 CONTEXT_MAKERS = {"SSLContext", "create_default_context", "_create_unverified_context"}
 AMBIENT_OWNERS = {
     "caserver.cli.printers.colour",  # its random word never appears in the output
-    "caserver.cli.wording.references",  # likewise
     "caserver.cli.frame.waiting",  # commands take its function as an argument, so tests pass their own
     "caserver.client.client",  # small commands must not load the environment
     "caserver.client.peer_wait",

@@ -20,7 +20,6 @@ from caserver.cli.frame.failures import Action, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.printers.output import complain, format_flag
 from caserver.cli.printers.results import conclude, narrate
-from caserver.cli.wording.references import variable_name
 from caserver.client.client import variable
 from caserver.client.refusals import is_unknown_token
 from caserver.common.files import replacing
@@ -55,7 +54,7 @@ def replace_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """
     given = _given_file(parsed, environ)
     if not given or not Path(given).is_file():
-        raise UsageError(f"give the regular file with the token in -token-file or {variable_name('HTTP_TOKEN_FILE')}")
+        raise UsageError("give the regular file with the token in -token-file or CASERVER_HTTP_TOKEN_FILE")
     path = Path(given).resolve()
     pending = path.with_name(f"{path.name}.next")
 

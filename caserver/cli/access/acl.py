@@ -18,7 +18,6 @@ from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed,
 from caserver.cli.printers.lists import Listing, show_list
 from caserver.cli.printers.output import complain, format_flag, say, server_now
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name
 from caserver.client import Answer
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ErrorCode
@@ -93,7 +92,7 @@ class ACL:
         """Delete an object by its ID or name. A missing object is only a warning, because scripts repeat a deletion."""
         self.ask(kind.action('delete {kind} "{name}"', kind=kind.noun, name=name), kind.delete.of(name), query=query)
         if is_missing:
-            listing = command_name(kind.command)
+            listing = f"caserver {kind.command}"
             complain(f'Warning: there is no {kind.noun} "{name}", so nothing was deleted; check it with `{listing}`')
         if not is_missing or self.parsed.text("format") == "json":
             text = printer.deleted(kind.noun, name, self.parsed.text("name"))

@@ -28,7 +28,6 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, short_ids
 from caserver.cli.printers.output import complain
-from caserver.cli.wording.references import translated
 from caserver.common.text import untrusted_json
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ def _write(acl: ACL, action: Phrase, route: Endpoint[WrittenT, BodyT], body: Bod
     written = acl.ask(action, route, body=body, query={"check": ""})
     written.pop("WarningCodes", None)
     for warning in written.pop("Warnings", ()):
-        complain(f"Warning: {translated(warning)}")
+        complain(f"Warning: {warning}")
     return written
 
 

@@ -11,7 +11,6 @@ from caserver.cli.access.texts import AccessPrinter, labelled
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
-from caserver.cli.wording.references import translated
 from caserver.common.host_times import SILENT_AFTER
 from caserver.common.text.quoting import first_few
 
@@ -118,7 +117,7 @@ class HostPrinter(AccessPrinter):
             if problem["Risk"]:
                 text += f"; {problem['Risk']} (breaks by {self.time(problem['BreaksAt'] or '')})"
             yield "Fails" if problem["IsFailing"] else "Behind", text
-            yield "Remedy", translated(problem["Remedy"])
+            yield "Remedy", problem["Remedy"]
 
 
 def _members(host: HostAnswer, *names: Literal["ID", "Name", "JoinToken", "Join"]) -> list[Row]:

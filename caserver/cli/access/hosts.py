@@ -18,7 +18,6 @@ from caserver.cli.frame.names import NAME_MEMBERS, given_names, name_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID
 from caserver.cli.printers.output import complain, say, table, warn
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name, translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import HostAnswer, HostChange
@@ -63,7 +62,7 @@ def selected_id(acl: ACL, match: Callable[[list[HostAnswer], str], list[str]] = 
         raise CommandFailed("Must specify the -id parameter, or -name")
     found = match(acl.ask(action, routes.GET_ACL_HOSTS), name)
     if not found:
-        raise ActionFailed(action, f'no host has the name "{name}"; `{command_name("hosts")}` shows names and IDs')
+        raise ActionFailed(action, f'no host has the name "{name}"; `caserver hosts` shows names and IDs')
     if len(found) > 1:
         raise ActionFailed(action, f'several hosts have the name "{name}"; give one -id: {", ".join(found)}')
     return found[0]
@@ -156,7 +155,7 @@ def delete_host(acl: ACL, host_id: str, printer: HostPrinter) -> None:
         complain(f"Note: the machine is barred. To let it join again, run: caserver readmit {machine}")
     complain(
         "Note: if the host had joined, its leaves stay valid until they expire. If it was stolen, run: "
-        f"{command_name('revoke')} -host={host_id}"
+        f"caserver revoke -host={host_id}"
     )
 
 
@@ -211,7 +210,7 @@ def prune_hosts(acl: ACL, printer: HostPrinter) -> None:
         say(table([("ID", "Name", "Services", printer.last_login), *rows]))
     if status["Doubt"] and not acl.parsed.switch("force"):
         raise CommandFailed(
-            f"Nothing was deleted: {translated(status['Doubt'])}\n"
+            f"Nothing was deleted: {status['Doubt']}\n"
             "Check the clock, and try again in half an hour. If these hosts are gone for sure, add -force"
         )
     if is_dry_run:

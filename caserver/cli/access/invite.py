@@ -23,7 +23,6 @@ from caserver.cli.frame.names import given_names
 from caserver.cli.printers.lists import SHORT_ID, seconds_since, span
 from caserver.cli.printers.output import complain, escaped, warn
 from caserver.cli.printers.results import conclude
-from caserver.cli.wording.references import command_name
 from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
@@ -190,7 +189,7 @@ def _show_joined(acl: ACL, answer: InvitationAnswer) -> None:
         outcome = f"It now has: {granted}." if answer["Changed"] else "Nothing has changed."
         complain(
             f"{name} has joined, so it needs no join string. {outcome}\n"
-            f"If its machine has lost its key, first run: {command_name('hosts delete')} -name={name} -rejoin"
+            f"If its machine has lost its key, first run: caserver hosts delete -name={name} -rejoin"
         )
 
 
@@ -215,7 +214,7 @@ def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:
     join = public.pop("Join", "")
     name = escaped(host["ID"])
     subject = f"join {'string' if join else 'token'} for the host {name}"
-    message = undelivered(subject, f"Delete it with: {command_name('hosts delete')} -id={name}")
+    message = undelivered(subject, f"Delete it with: caserver hosts delete -id={name}")
     return NewSecret(host, public, join, message, lambda _, data: _is_join_string(data))
 
 

@@ -32,7 +32,7 @@ def bootstrap(acl: ACL, printer: AccessPrinter) -> None:
         if exc.cause.code not in (ErrorCode.BOOTSTRAP_DONE, ErrorCode.WRONG_RESET_INDEX):
             raise
         raise CommandFailed(
-            f"{exc.message}\nIf the management token is lost, write {exc.cause.values['reset_index']} into the file "
+            f"{exc}\nIf the management token is lost, write {exc.cause.values['reset_index']} into the file "
             f"acl-bootstrap-reset in the data_dir of the leader{_leader(acl)}, and repeat the command.\n"
             "The lost token stays valid until you delete it: caserver help lost-token"
         ) from exc

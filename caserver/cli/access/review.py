@@ -27,7 +27,7 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.frame.verbs import ROW_OF
 from caserver.cli.frame.waiting import local_time
-from caserver.cli.printers.output import complain, format_flag, server_now, with_short_remedies
+from caserver.cli.printers.output import complain, format_flag, server_now
 from caserver.cli.printers.results import show_data
 from caserver.common.text.fields import go_duration
 from caserver.common.text.times import format_time
@@ -190,7 +190,7 @@ def review(
     }
     show_data(parsed, report, printer.text)
     for error in errors:
-        complain(error.message)
+        complain(str(error))
     return int(bool(errors))
 
 
@@ -205,7 +205,7 @@ def _read_health(api: API, look: Callable[[API], Checkup], errors: list[CommandF
     except CommandFailed as exc:
         errors.append(exc)
         return None
-    return with_short_remedies(as_documents(check for check in checks if check.remedy))
+    return as_documents(check for check in checks if check.remedy)
 
 
 REVIEW = Command(

@@ -8,36 +8,35 @@ from typing import TypedDict
 
 from caserver.cli.access.review_rows import LOGINS, MANAGEMENT
 from caserver.cli.printers.colour import Colour, paint
-from caserver.cli.wording.references import command_name, resolved, translated
 from caserver.pki.checks import CheckDocument
 
 _DESCRIPTION_MAX = 30  # characters
 _WIDTH = 132  # columns
 # Title, the command that ends or corrects an object, and kinds of rows; the most dangerous first.
 _SECTIONS = (
-    ("Management tokens", f"{command_name('tokens replace')} -delete-others", (MANAGEMENT,)),
-    ("Servers", f"{command_name('cluster remove')} -id=NAME", ("server",)),
+    ("Management tokens", "caserver tokens replace -delete-others", (MANAGEMENT,)),
+    ("Servers", "caserver cluster remove -id=NAME", ("server",)),
     (
         "Settings",
-        f"caserver acl enable, {command_name('config set', last_words=3)}, {command_name('jwt-issuer enable', last_words=4)}",
+        "caserver acl enable, caserver config set, caserver jwt-issuer enable",
         ("mode", "configuration", "issuer"),
     ),
-    ("Roots", f"{command_name('revoke')} -all", ("root",)),
-    ("Partners", f"{command_name('partners add')} -replace @FILE, or remove", ("partner",)),
-    ("Auth methods", f"{command_name('auth-methods delete')} -name=NAME", ("auth-method",)),
-    ("Binding rules", f"{command_name('binding-rules delete')} -id=ID", ("binding-rule",)),
-    ("Policies", f"{command_name('policies delete')} -id=ID", ("policy",)),
-    ("Other tokens", f"{command_name('tokens delete')} -id=ID", ("token",)),
-    ("Tokens of logins", f"{command_name('tokens delete-logins')}, after the other corrections", (LOGINS,)),
-    ("Join tokens", f"{command_name('hosts delete')} -id=ID", ("join-token",)),
-    ("Hosts", f"{command_name('hosts delete')} -id=ID", ("host",)),
-    ("Grants", f"{command_name('services unset')} NAME", ("grant",)),
-    ("Denials", f"{command_name('services allow')} NAME", ("denial", "bar")),  # only the record of edits names bars
+    ("Roots", "caserver revoke -all", ("root",)),
+    ("Partners", "caserver partners add -replace @FILE, or remove", ("partner",)),
+    ("Auth methods", "caserver auth-methods delete -name=NAME", ("auth-method",)),
+    ("Binding rules", "caserver binding-rules delete -id=ID", ("binding-rule",)),
+    ("Policies", "caserver policies delete -id=ID", ("policy",)),
+    ("Other tokens", "caserver tokens delete -id=ID", ("token",)),
+    ("Tokens of logins", "caserver tokens delete-logins, after the other corrections", (LOGINS,)),
+    ("Join tokens", "caserver hosts delete -id=ID", ("join-token",)),
+    ("Hosts", "caserver hosts delete -id=ID", ("host",)),
+    ("Grants", "caserver services unset NAME", ("grant",)),
+    ("Denials", "caserver services allow NAME", ("denial", "bar")),  # only the record of edits names bars
 )
 # The same for objects that are gone, where the command of their section would not undo that.
 _GONE = {
-    "grant": ("Deleted grants", f"{command_name('services set')} NAME, with the former flags"),
-    "denial": ("Lifted denials", f"{command_name('services deny')} NAME"),
+    "grant": ("Deleted grants", "caserver services set NAME, with the former flags"),
+    "denial": ("Lifted denials", "caserver services deny NAME"),
     "bar": ("Ended bars", "caserver barred add, with -method or -host-name; or revoke the host that has returned"),
 }
 _JOINED = ("server", LOGINS)  # kinds whose rows share a line
@@ -72,7 +71,7 @@ class ReviewPrinter:
     def text(self, report: Review) -> str:
         """Return the report. The indentation keeps a text of the thief from looking like a row or a heading."""
         wrapper = textwrap.TextWrapper(_WIDTH, subsequent_indent=" " * 14, break_on_hyphens=False)
-        lines = [part for line in self._lines(report) for part in wrapper.wrap(resolved(line))]
+        lines = [part for line in self._lines(report) for part in wrapper.wrap(line)]
         return "\n".join([*self._introduction(), *lines])
 
     def _lines(self, report: Review) -> Iterator[str]:
@@ -84,7 +83,7 @@ class ReviewPrinter:
         if report["Since"]:
             yield from self._marks(report["Since"], sum(not _is_shown(found) for found in report["Objects"]))
         if report["Doubt"]:
-            yield f"Check each unknown object yourself: {translated(report['Doubt'])}"
+            yield f"Check each unknown object yourself: {report['Doubt']}"
 
     def _introduction(self) -> list[str]:
         return [
@@ -144,7 +143,7 @@ def _object_lines(found: Reviewed) -> Iterator[str]:
 
 def _health_lines(problems: list[CheckDocument] | None) -> Iterator[str]:
     summary = "NOT READ" if problems is None else "see below" if problems else "no problem"
-    yield f"Health: {summary}  ({command_name('doctor')})"
+    yield f"Health: {summary}  (caserver doctor)"
     for each in problems or ():
         mark = paint("WARN", Colour.WARNING) if each["IsWarning"] else paint("FAIL", Colour.BAD)
-        yield f"{mark}  {each['Name']}: {translated(each['Result'])}"
+        yield f"{mark}  {each['Name']}: {each['Result']}"

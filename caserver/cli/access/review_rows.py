@@ -1,4 +1,4 @@
-"""The rows of ``operator review``: one for each object that gives access. Pure functions of the answers of the API.
+"""The rows of ``caserver review``: one for each object that gives access. Pure functions of the answers of the API.
 
 A thief chooses names and descriptions. So a row begins with the ID and the permissions, and they decide its section.
 """

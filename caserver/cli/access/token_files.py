@@ -18,7 +18,6 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, escaped
-from caserver.cli.wording.references import command_name
 from caserver.client.refusals import is_unknown_token
 from caserver.common.file_marks import is_marked, mark
 from caserver.server.state.stored.acl import MANAGEMENT_ID
@@ -36,7 +35,7 @@ def new_token(
     public = token.copy()
     secret = public.pop("SecretID", "")
     name = escaped(token.get("AccessorID"))
-    message = undelivered(f"token {name}", remedy or f"Delete it with: {command_name('tokens delete')} -id={name}")
+    message = undelivered(f"token {name}", remedy or f"Delete it with: caserver tokens delete -id={name}")
     return NewSecret(
         token, public, secret, message, lambda path, data: is_superseded(parsed, environ, path, token, data)
     )
@@ -74,7 +73,7 @@ def is_superseded(parsed: Parsed, environ: Mapping[str, str], path: Path, new: T
     if _purpose(former) != _purpose(new):
         return False
     if not (former.get("ExpirationTime") or former.get("AuthMethod")):
-        command = f"{command_name('tokens delete')} -id={escaped(former.get('AccessorID'))}"
+        command = f"caserver tokens delete -id={escaped(former.get('AccessorID'))}"
         complain(f"Note: the former token in {path} stays valid until you run: {command}")
     return True
 

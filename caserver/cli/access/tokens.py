@@ -18,7 +18,6 @@ from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.output import counted
-from caserver.cli.wording.references import command_name
 from caserver.server.state.stored.acl import ANONYMOUS_ID, MANAGEMENT_ID
 from caserver.server.state.stored.login import HOST_METHOD
 
@@ -174,7 +173,7 @@ def _refuse_secret(acl: ACL, given: str) -> None:
     except CommandFailed:
         return
     if token is not None:
-        command = f"{command_name('tokens delete')} -id={token.get('AccessorID')}"
+        command = f"caserver tokens delete -id={token.get('AccessorID')}"
         raise CommandFailed(f"Nothing was deleted: this is the secret of a token, not its accessor ID. Run: {command}")
 
 

@@ -15,7 +15,6 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
-from caserver.cli.wording.references import command_name
 from caserver.health.holders import level_of
 from caserver.server.state.stored.level_numbers import CAS_LEVEL, GRANTS_LEVEL
 
@@ -49,7 +48,7 @@ class Cluster:
         self._datacenter: str | None = headers.get("X-Caserver-Datacenter")
         if self.level < GRANTS_LEVEL:
             raise CommandFailed(
-                f"This command needs cluster level {GRANTS_LEVEL}. Upgrade all servers, and run: {command_name('upgrade finish')}"
+                f"This command needs cluster level {GRANTS_LEVEL}. Upgrade all servers, and run: caserver upgrade finish"
             )
 
     @cached_property

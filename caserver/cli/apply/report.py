@@ -10,7 +10,6 @@ from caserver.cli.apply import hcl
 from caserver.cli.apply.plan import Change, Plan
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import warning
-from caserver.cli.wording.references import translated
 from caserver.common.text.quoting import first_few, printable
 
 _SIGNS = {"create": "+", "update": "~", "delete": "-"}
@@ -32,7 +31,7 @@ def plan_text(plan: Plan) -> str:
 
 def sentences(texts: Iterable[str]) -> list[str]:
     """Return each text once, in one line, and with the short names of commands."""
-    return [translated(printable(text)) for text in dict.fromkeys(texts)]
+    return [printable(text) for text in dict.fromkeys(texts)]
 
 
 def counts(plan: Plan, create: str, update: str, delete: str) -> str:

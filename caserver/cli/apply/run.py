@@ -120,9 +120,7 @@ class _Run:
                 warnings = write.send() or ()
             except CommandFailed as exc:
                 self._is_in_doubt = exc.__cause__ is not None and not is_refusal(exc)
-                raise CommandFailed(
-                    f"Stopped at {write.change.title}: {exc.message}\n{self.progress()} {_AGAIN}"
-                ) from exc
+                raise CommandFailed(f"Stopped at {write.change.title}: {exc}\n{self.progress()} {_AGAIN}") from exc
             self._written += 1
             for text in (text for text in warnings if text not in plan.warnings):
                 plan.warnings.append(text)
@@ -135,9 +133,7 @@ class _Run:
         except FaultyConfig as exc:
             raise CommandFailed(listed_faults("All changes were made, but the cluster differs again:", exc)) from exc
         except CommandFailed as exc:
-            raise CommandFailed(
-                f"All changes were made, but not verified. {exc.message}\nRun the command again."
-            ) from exc
+            raise CommandFailed(f"All changes were made, but not verified. {exc}\nRun the command again.") from exc
         if left:
             raise CommandFailed(
                 f"All changes were made, but somebody else has changed {left} meanwhile.\nTo see it, add -dry-run."

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import HolderPrinter, named, unknown_holders
 from caserver.cli.printers.output import counted
-from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import unserved
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ def ways_past(blockers: Blockers, retry: Retry) -> list[str]:
     if others or blockers["Unknown"]:
         kinds = [counted(others, "other holder" if skippable else "holder")] if others else []
         kinds += ["the unknown holders"] if blockers["Unknown"] else []
-        remedy = "Repair what you can" if others else f"Check your services with `{command_name('doctor')} -tls`"
+        remedy = "Repair what you can" if others else "Check your services with `caserver doctor -tls`"
         found.append(
             f"{remedy}. Otherwise only -force gets past {' and '.join(kinds)}.\n{_FORCE_COST}. To accept that, run:\n"
             + retry.adding("-force")
@@ -72,7 +71,7 @@ def rotation_blockers(holders: Holders, retry: Retry, *, skips_away: bool) -> li
     if found:
         found.insert(0, "These holders will not follow the rotation now, so they block -wait.")
     if blockers["Unknown"]:
-        found.append(f"Unknown holders block -wait: {translated(blockers['Unknown'])}.")
+        found.append(f"Unknown holders block -wait: {blockers['Unknown']}.")
     return [*found, *skip_advice(blockers["Skippable"], retry), *unsure(blockers)]
 
 

@@ -11,7 +11,6 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Kind, Parsed, UsageError
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, show_list
 from caserver.cli.printers.output import format_flag, show
-from caserver.cli.wording.references import command_name, translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Cleanup, Cleanups
@@ -46,7 +45,7 @@ def _shown(cleanup: Cleanup) -> str:
 
 def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(parsed.arguments) != 1:
-        raise UsageError(f"name one cleanup: {command_name('cleanups forget')} <id>")
+        raise UsageError("name one cleanup: caserver cleanups forget <id>")
     (cleanup_id,) = parsed.arguments
     api = API(parsed, environ)
     action = Action("abandon the cleanup")
@@ -59,7 +58,7 @@ def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _leftovers(cleanup: Cleanup | None) -> str:
     if not (cleanup and cleanup.get("Left")):
         return ""
-    rows = _shown({**cleanup, "Reason": translated(cleanup.get("Reason") or "")})
+    rows = _shown({**cleanup, "Reason": cleanup.get("Reason") or ""})
     return f"\nThese leftovers may still exist; remove them yourself:\n\n{rows}"
 
 

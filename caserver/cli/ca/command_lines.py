@@ -7,10 +7,9 @@ from typing import NamedTuple
 
 from caserver.cli.calls.api import API_FLAGS
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.cli.wording.references import command_name
 from caserver.common.text.quoting import printable, without_password
 
-CONTINUE = f"{command_name('revoke')} -continue"
+CONTINUE = "caserver revoke -continue"
 
 
 class Retry(NamedTuple):

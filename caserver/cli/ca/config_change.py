@@ -18,7 +18,6 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
-from caserver.cli.wording.references import command_name
 from caserver.common.text import forms, untrusted_json
 from caserver.common.text.fields import fold, nearest, with_go_durations
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
@@ -58,7 +57,7 @@ def _plan(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) -> i
 
 def _update(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) -> int:
     if not parsed.arguments:
-        raise UsageError(f"name a setting: {command_name('config set')} LeafCertTTL=24h")
+        raise UsageError("name a setting: caserver config set LeafCertTTL=24h")
     _require_settings(parsed.arguments)
     settings = [*map(_setting, parsed.arguments)]
     waiting = Waiting(parsed, " ".join(parsed.arguments))

@@ -18,7 +18,6 @@ from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, show_list
 from caserver.cli.printers.output import as_json, escaped, format_flag, left, say, server_now, table
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name
 from caserver.client import Answer
 from caserver.common.text import pem
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -45,7 +44,7 @@ LeafPrinter = Callable[[Parsed, "Leaf", Answer], None]
 
 def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).ask(Action("read CA configuration"), routes.GET_CA_CONFIGURATION)
-    # Without ForceWithoutCrossSigning, like Consul's client: it is for one rotation, not for the next `set-config`.
+    # Without ForceWithoutCrossSigning, like Consul's client: it is for one rotation, not for the next `caserver config replace`.
     say(as_json({key: dict(document).get(key, default) for key, default in TOP_LEVEL.items()}, indent="\t"))
 
 
@@ -128,7 +127,7 @@ def _own_intermediates(root: Root) -> list[str]:
 def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) -> None:
     """Get the leaf and the key of a service."""
     if len(parsed.arguments) != 1:
-        raise UsageError(f"name one service: {command_name('cert')} <service>")
+        raise UsageError("name one service: caserver cert <service>")
     route = routes.GET_AGENT_CA_LEAF_BY_SERVICE.of(parsed.arguments[0])
     answer = API(parsed, environ).send(Action("get the leaf certificate"), route)
     leaf = route.decode(answer)

@@ -10,8 +10,7 @@ from caserver.cli.ca.checkup import label
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers import progress
 from caserver.cli.printers.colour import Colour, padded, paint
-from caserver.cli.printers.output import counted, left, show, with_short_remedies
-from caserver.cli.wording.references import translated
+from caserver.cli.printers.output import counted, left, show
 from caserver.common.text.quoting import printable
 from caserver.health.facts import Gap
 from caserver.health.judgement import Judgement
@@ -45,7 +44,7 @@ class DoctorPrinter:
         checks = self._shown(found)
         document = {
             "Healthy": found.is_healthy,
-            "Checks": with_short_remedies(as_documents(checks)),
+            "Checks": as_documents(checks),
             "NotChecked": found.judgement.not_checked,
         }
         text = "".join(_lines(check, found.now) for check in checks) + self._ending(checks, found.judgement.unread)
@@ -56,7 +55,7 @@ class DoctorPrinter:
 
     def _ending(self, checks: list[Check], unread: Mapping[str, Gap]) -> str:
         start = f"{padded(paint('?', Colour.WARNING), 6)}{'not checked':13}"
-        lines = (start + one_line(f"{subject}: {translated(gap.reason)}") for subject, gap in unread.items())
+        lines = (start + one_line(f"{subject}: {gap.reason}") for subject, gap in unread.items())
         return "".join(f"{line}\n" for line in lines) + _verdict(checks, unread)
 
 
@@ -75,11 +74,11 @@ def _verdict(checks: list[Check], unread: Mapping[str, Gap]) -> str:
 
 def _lines(check: Check, now: datetime) -> str:
     """Return one line for a check, and a second one with the remedy if something is wrong."""
-    text = f"{padded(label(check), 6)}{check.name:13}{one_line(translated(check.result, check.subject))}"
+    text = f"{padded(label(check), 6)}{check.name:13}{one_line(check.result)}"
     if check.fails_at is not None:
         is_broken = (check.fails_at - now).total_seconds() <= _ASKING
         text += " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"
-    return text + (f"\n{'':19}-> {one_line(translated(check.remedy, check.subject))}\n" if check.remedy else "\n")
+    return text + (f"\n{'':19}-> {one_line(check.remedy)}\n" if check.remedy else "\n")
 
 
 def one_line(text: str) -> str:

@@ -17,7 +17,6 @@ from caserver.cli.calls.retries import persistently
 from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import escaped, warning
-from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import check_unattended
 
 if TYPE_CHECKING:
@@ -29,11 +28,9 @@ SKIP_AWAY = Flag(
     takes=Takes.NOTHING,
 )
 TOO_OLD = "-wait needs a server of release 0.4.0; upgrade it, or leave out -wait"
-_GOES_ON = f"The rotation goes on; see: {command_name('status')}"
-_FOLLOW = (
-    f"Apply the remedies; no further rotation is needed. To follow the holders, run:\n  {command_name('status')} -watch"
-)
-_AGAIN = command_name("holders")  # a repeated `rotate` would replace the root again
+_GOES_ON = "The rotation goes on; see: caserver status"
+_FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  caserver status -watch"
+_AGAIN = "caserver holders"  # a repeated `rotate` would replace the root again
 
 
 class Following(NamedTuple):
@@ -112,7 +109,7 @@ def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter) -> str:
     found = printer.listed(behind, progress.awaited, BEHIND, vanished=rotation.vanished)
     found += unknown_holders(rotation.answer["Unknown"], "the old root")
     found = without_repeats(found + left_out(rotation.skipped, rotation.cut_off))
-    found += [warning(f"{check.result}; {translated(check.remedy)}.") for check in check_unattended(rotation.answer)]
+    found += [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(rotation.answer)]
     if not progress.is_complete:
         found += [_FOLLOW, *skip_advice(rotation.away, retry)]
     return "\n" + "\n\n".join([printer.rotation_summary(rotation), *found])

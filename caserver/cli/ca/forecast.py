@@ -1,4 +1,4 @@
-"""``caserver connect ca forecast``: everything that expires."""
+"""``caserver forecast``: everything that expires."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Parsed
-from caserver.cli.printers.output import format_flag, left, server_now, show, table, with_short_remedies
-from caserver.cli.wording.references import translated
+from caserver.cli.printers.output import format_flag, left, server_now, show, table
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Forecast
@@ -21,7 +20,7 @@ def _forecast(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).send(Action("read the forecast"), routes.GET_CA_FORECAST)
     show(
         parsed,
-        with_short_remedies(routes.GET_CA_FORECAST.decode(answer)),
+        routes.GET_CA_FORECAST.decode(answer),
         lambda found: _shown(found, server_now(answer.headers)),
     )
 
@@ -36,7 +35,7 @@ def _shown(document: Forecast, now: datetime | None) -> str:
         by = "caserver" if each["Automatic"] else "you"
         rows.append([each["ActAt"], left(each["ActAt"], now), by, each["Subject"], each["Action"]])
     text += f"\n\n{table(rows)}"
-    if problems := [f"{each['Subject']}: {translated(each['Problem'])}\n" for each in events if each["Problem"]]:
+    if problems := [f"{each['Subject']}: {each['Problem']}\n" for each in events if each["Problem"]]:
         text += "\nProblems:\n" + "".join(problems)
     return text
 

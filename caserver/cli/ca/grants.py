@@ -14,7 +14,6 @@ from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Usage
 from caserver.cli.frame.names import given_names, name_flags
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn
-from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.grants import GrantChange, GrantResult, ServiceGrant, ServiceGrants
@@ -65,7 +64,7 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _listing,
     )
     for each in escaped(document["Omitted"]):
-        complain(f"Warning: leaves lack a granted name: {translated(each)}")
+        complain(f"Warning: leaves lack a granted name: {each}")
 
 
 def _service(parsed: Parsed) -> str:
@@ -80,14 +79,13 @@ def _plan(parsed: Parsed) -> dict[str, str]:
 
 def _report(parsed: Parsed, result: GrantResult, heading: str = "") -> None:
     ending = ["This is a dry run: nothing was changed."] if parsed.switch(DRY_RUN.name) else []
-    service = _service(parsed)
 
     def as_text(found: GrantResult) -> str:
-        effects = [translated(effect, service) for effect in found["Effects"]]
+        effects = list(found["Effects"])
         return heading + "\n".join([*effects, *ending])
 
     show(parsed, result, as_text)
-    warn(result["Warnings"], service)
+    warn(result["Warnings"])
 
 
 def _table(grants: Sequence[ServiceGrant]) -> str:

@@ -15,7 +15,7 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.calls.levels import cluster_level, require_level
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Subject, Takes, UsageError
-from caserver.cli.printers.output import counted, format_flag, show, with_short_remedies
+from caserver.cli.printers.output import counted, format_flag, show
 from caserver.cli.printers.results import conclude, show_data
 from caserver.health.holders import vanished_text
 
@@ -33,11 +33,11 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> int:
     api = API(parsed, environ)
     report = holders_of(api, "This server does not know the holders; upgrade it to release 0.4.0 or later")
     if not following.waits:
-        show(parsed, with_short_remedies(report), _list_text)
+        show(parsed, report, _list_text)
         return 0
     following.require_presence(report)
     report = wait_for_holders(parsed, api, following, _PRINTER)
-    conclude(parsed, with_short_remedies(report))
+    conclude(parsed, report)
     return 0 if is_done(report, skips_away=following.skips_away) else 1
 
 
@@ -78,7 +78,7 @@ def _dismiss(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"name": parsed.arguments[0]} if parsed.arguments else {"vanished": "true"}
     query |= {"plan": "true"} if is_plan else {}
     dismissed = api.ask(_FAILURE, routes.PUT_CA_DISMISS, query=query)
-    show_data(parsed, with_short_remedies(dismissed), partial(_dismissed_text, is_plan=is_plan))
+    show_data(parsed, dismissed, partial(_dismissed_text, is_plan=is_plan))
 
 
 def _dismissed_text(dismissed: HolderGroup, *, is_plan: bool) -> str:

@@ -13,7 +13,6 @@ from caserver.cli.ca.holders import Progress, is_partner, name_of
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
-from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.health import partner_domain
 from caserver.common.text.quoting import first_few
 
@@ -77,7 +76,7 @@ class WaitNarrator:
         for timer in map(escaped, progress.timers or ()):
             if timer["Cause"] not in self._timers:
                 self._timers.add(timer["Cause"])
-                self._tell(f"Waiting up to {timer['Seconds']} s: {translated(timer['Text'])}.")
+                self._tell(f"Waiting up to {timer['Seconds']} s: {timer['Text']}.")
         for holder in progress.named:
             if holder.get("IsFailing") or holder.get("Reason") in self.URGENT_REASONS or _is_planned(holder):
                 self._name(escaped(holder))
@@ -94,11 +93,11 @@ class WaitNarrator:
         is_failing = bool(holder.get("IsFailing"))
         if _key(holder) in self._problems or self._lines[is_failing] >= _TOLD_MAX:
             return
-        line = f"Waiting for {self._title(holder)}: {translated(holder['Problem'])}"
+        line = f"Waiting for {self._title(holder)}: {holder['Problem']}"
         if holder["DueAt"]:
             line += f", {'until' if holder['Reason'] == 'Loading' else 'at'} {holder['DueAt']}"
         elif self._needs_remedy(holder):
-            line += f"; {translated(holder['Remedy'])}"
+            line += f"; {holder['Remedy']}"
         self._lines[is_failing] += 1
         self.remember([holder])
         self._tell(f"{line}.")
@@ -123,7 +122,7 @@ def _is_planned(holder: Straggler) -> bool:
 def _countdown(timers: Sequence[RevocationWait]) -> str:
     if not timers:
         return "Waiting for the next step of the leader."
-    return f"Waiting {timers[0]['Seconds']} s more: {translated(timers[0]['Text'])}."
+    return f"Waiting {timers[0]['Seconds']} s more: {timers[0]['Text']}."
 
 
 def _progress_line(progress: Progress) -> str:

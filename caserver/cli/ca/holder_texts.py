@@ -9,7 +9,6 @@ from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import Rotation
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import table
-from caserver.cli.wording.references import command_name, translated
 from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
 
 if TYPE_CHECKING:
@@ -24,7 +23,7 @@ _FAILED_BEFORE = (
 _VANISHED = "ephemeral machines are out of contact; if they no longer run: caserver holders dismiss -vanished"
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
-    f"have our present trust bundle. See: {command_name('partners')}"
+    "have our present trust bundle. See: caserver partners"
 )
 _UNLOADED = (
     "A program without a confirmed reload may still use its old files. Check it with: caserver doctor -tls=HOST:PORT"
@@ -92,7 +91,7 @@ class HolderPrinter:
 
 def unknown_holders(reason: str, roots: str) -> list[str]:
     """Return a paragraph that says why further holders may need ``roots``; none without a reason."""
-    return [f"It is unknown who else needs {roots}: {translated(reason)}."] if reason else []
+    return [f"It is unknown who else needs {roots}: {reason}."] if reason else []
 
 
 def left_out(
@@ -145,11 +144,7 @@ def _paragraphs(
     text = table([row if remedies else row[:2] for row in rows]).rstrip()
     if (more := total - vanished - len(holders)) > 0:
         text += f"\nand {more} more"
-    return (
-        [text, "\n".join(f"{reason}: {translated(words)}" for reason, words in dict.fromkeys(remedies))]
-        if remedies
-        else [text]
-    )
+    return [text, "\n".join(f"{reason}: {words}" for reason, words in dict.fromkeys(remedies))] if remedies else [text]
 
 
 def _presence(holder: Straggler) -> str:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.printers.output import left
-from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.health import expiry_kind
 from caserver.common.problems import ExpiryKind
 from caserver.health.facts import NO_ACL_READ, TOO_OLD, Facts
@@ -39,7 +38,7 @@ def next_step(verdict: Verdict) -> str:
     if findings and findings[0].severity is Severity.FAILURE:
         return ("solve the first problem: " if len(findings) > 1 else "") + _remedy(findings[0])
     if verdict.refusal:
-        return translated(verdict.refusal.remedy)
+        return verdict.refusal.remedy
     if gap := next(iter(verdict.judgement.unread.values()), None):
         return _TO_KNOW.get(gap.code, "try again; `caserver doctor` may show the cause")
     if findings:
@@ -62,7 +61,7 @@ def _next_event(facts: Facts) -> str:
     for event in facts.forecast["Events"] if facts.forecast else ():
         wait = left(event["ActAt"], facts.now)
         if not event["Automatic"]:
-            return f"nothing to do for {wait}. Then {translated(_continued(event['Action']))}"
+            return f"nothing to do for {wait}. Then {_continued(event['Action'])}"
         if verb := _AUTOMATIC.get(event.get("Kind") or expiry_kind(event["Subject"])):
             when = "Soon" if wait == "expired" else f"In {wait}"
             return f"nothing to do. {when}, caserver {verb} the {_continued(event['Subject'])}."
@@ -77,4 +76,4 @@ def _remedy(check: Check) -> str:
     remedy = check.remedy
     if check.command and check.code in _WITH_COMMAND:
         remedy = _WITH_COMMAND[check.code].format(check.command)
-    return translated(remedy, check.subject)
+    return remedy

@@ -17,7 +17,6 @@ from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.printers.output import as_json, format_flag, say, server_now, table, warn
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import translated
 from caserver.pki import omitted_roots
 
 if TYPE_CHECKING:
@@ -122,7 +121,7 @@ def _listing(partners: list[Partner], now: datetime | None) -> Listing:
         )
         for each in partners
     )
-    errors = [translated(_problem(each)) for each in partners if each["Error"]]
+    errors = [_problem(each) for each in partners if each["Error"]]
     return Listing(
         ("Trust Domain", "Services", "State", "Fetched", "Trusts Us"),
         by_name(rows),

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
 from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
-from caserver.cli.wording.references import command_name, translated
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -38,14 +37,14 @@ class PlanPrinter:
         if parsed.text("format") == "json":
             say(as_json(plan or {}))
         elif plan and plan.get("Faults"):
-            say("This change would be refused:\n\n" + "\n".join(map(translated, plan["Faults"])))
+            say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
         else:
             say_now(self._text(escaped(plan), done, dry_run=dry_run))
 
     def _text(self, plan: Plan | None, done: str, *, dry_run: bool) -> str:
         if dry_run or not plan or not (rotation := plan.get("Rotation")):
             return in_full(plan, done, dry_run=dry_run, with_ids=with_short_ids)
-        reason = f"Reason: {translated(plan['Reason'])}"  # the user may not expect a new root
+        reason = f"Reason: {plan['Reason']}"  # the user may not expect a new root
         return "\n".join(
             [done, *_changes(plan), _rotated(rotation), reason, *_effects(plan, rotation), *_warnings(plan)]
         )
@@ -66,7 +65,7 @@ class PlanPrinter:
 
     def interrupted(self) -> None:
         """Print the last words of `rotate -wait` after Ctrl-C."""
-        complain(f"\nThe rotation goes on. To follow it, run: {command_name('status')} -watch")
+        complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
 
 
 def with_short_ids(text: str) -> str:
@@ -85,12 +84,12 @@ def _effects(plan: Plan, rotation: RootChange) -> Iterator[str]:
         yield f"The old root stays trusted until {rotation['OldRootRemovedAt']}."
     for effect in notes_of(plan["Effects"], plan.get("EffectCodes")):
         if effect.code not in _RESTARTS:
-            yield translated(effect)
+            yield effect
 
 
 def _warnings(plan: Plan) -> list[str]:
     """Return the warnings of a rotation, after an empty line."""
-    texts = list(map(translated, plan["Warnings"]))
+    texts = list(plan["Warnings"])
     if any(effect.code in _RESTARTS for effect in notes_of(plan["Effects"], plan.get("EffectCodes"))):
         texts.append(_RESTART)
     return ["", *map(warning, texts)] if texts else []
@@ -109,15 +108,15 @@ def in_full(plan: Plan | None, done: str, *, dry_run: bool, with_ids: Callable[[
 
 def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:
     of_former_root = plan["Effect"] == "store" and not plan["Changes"]
-    yield list(map(translated, plan["Effects"]))
+    yield list(plan["Effects"])
     if plan["Effect"] != "nothing" and not of_former_root:
         yield _root_lines(plan, dry_run=dry_run)
     if dry_run or of_former_root:
-        yield [f"{number}. {translated(step)}" for number, step in enumerate(plan["Steps"], 1)]
+        yield [f"{number}. {step}" for number, step in enumerate(plan["Steps"], 1)]
     if dry_run and plan["Permissions"]:
         yield ["The token of Vault needs:", *(f"  {line}" for line in plan["Permissions"])]
     if plan["Warnings"]:
-        yield ["Warnings:", *(f"  {translated(text)}" for text in plan["Warnings"])]
+        yield ["Warnings:", *(f"  {text}" for text in plan["Warnings"])]
 
 
 def _changes(plan: Plan) -> list[str]:
@@ -133,7 +132,7 @@ def _change_row(change: SettingChange) -> Sequence[str]:
 
 
 def _root_lines(plan: Plan, *, dry_run: bool) -> list[str]:
-    reason = translated(plan["Reason"])
+    reason = plan["Reason"]
     rotation = plan.get("Rotation")
     if rotation is None and plan["Effect"] == "rotate":
         return [f"The root was replaced: {reason}."]

@@ -18,8 +18,7 @@ from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes
 from caserver.cli.frame.waiting import pause
-from caserver.cli.printers.output import format_flag, show, with_short_remedies
-from caserver.cli.wording.references import command_name
+from caserver.cli.printers.output import format_flag, show
 from caserver.client.client import new_idempotency_key
 from caserver.common.holder_times import SETTLE
 
@@ -57,15 +56,15 @@ def revoke(
 def _hold(parsed: Parsed, api: API, printer: RevocationPrinter) -> int:
     report = calls.hold(api)
     retry = Retry(next_line(CONTINUE, parsed))
-    show(parsed, with_short_remedies(report), partial(printer.hold, retry=retry))
+    show(parsed, report, partial(printer.hold, retry=retry))
     return 0 if report["RootIDs"] else 1
 
 
 def _plan(parsed: Parsed, api: API, request: Revocation, printer: RevocationPrinter) -> int:
     by_leader = calls.leader_finishes(api, request)
     report = calls.plan(api, request, by_leader=by_leader)
-    retry = Retry(same_line(command_name("revoke"), parsed), may_skip=by_leader)
-    show(parsed, with_short_remedies(report), partial(printer.plan, retry=retry, force=request.force))
+    retry = Retry(same_line("caserver revoke", parsed), may_skip=by_leader)
+    show(parsed, report, partial(printer.plan, retry=retry, force=request.force))
     return 0
 
 
@@ -78,7 +77,7 @@ def _watch(parsed: Parsed, api: API, request: Revocation, printer: RevocationPri
         return calls.send(api, query, "" if watch.has_begun else key)
 
     def last_words() -> str:
-        hold = next_line(f"{command_name('revoke')} -hold", parsed)
+        hold = next_line("caserver revoke -hold", parsed)
         return printer.interrupted(retry, hold, force=request.force) if watch.has_begun else calls.UNFINISHED
 
     narrator = Narrator(teller(parsed), printer, retry, force=request.force)
@@ -99,7 +98,7 @@ def _take_steps(parsed: Parsed, api: API, request: Revocation, printer: Revocati
 
 
 def _conclude(parsed: Parsed, report: RevocationStatus, retry: Retry, printer: RevocationPrinter) -> int:
-    show(parsed, with_short_remedies(report), partial(printer.result, retry=retry))
+    show(parsed, report, partial(printer.result, retry=retry))
     return 1 if report["RootIDs"] else 0
 
 

@@ -13,7 +13,6 @@ from caserver.cli.ca.revoke_notes import warnings_of, with_warnings
 from caserver.cli.ca.revoke_texts import RevocationPrinter
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, counted, escaped, warning
-from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -102,7 +101,7 @@ class Narrator:
         is_first = not self._advised
         if is_first:
             after = "the leader goes on by itself." if report.get("Finishes") else f"go on with: {self._retry.line}"
-            self.tell("\n".join([*map(translated, advice), f"This command waits for them. After Ctrl-C, {after}"]))
+            self.tell("\n".join([*advice, f"This command waits for them. After Ctrl-C, {after}"]))
         for note in advice:
             if note.code is NoteCode.RESTART_PODS and (line := self._further_restart(note)) and not is_first:
                 self.tell(f"Also restart:\n  {line}")

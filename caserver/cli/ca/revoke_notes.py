@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.wording.references import command_name
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -65,7 +64,7 @@ def _barred(step: Note) -> str:
     text = f"Blocked all JWTs of {step.value('subject')}"
     if methods := step.names("methods"):
         text += f" at {first_few(list(methods))}"
-    text += f", until `{command_name('readmit')}`."
+    text += ", until `caserver readmit`."
     if tokens := step.values.get("tokens"):
         text += f" Deleted the tokens of logins that may be its own: {tokens}."
     return text

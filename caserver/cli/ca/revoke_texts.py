@@ -15,7 +15,6 @@ from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
 from caserver.cli.ca.revoke_notes import in_past_tense, stolen_of, warnings_of
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
-from caserver.cli.wording.references import command_name, translated
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 
@@ -81,8 +80,8 @@ class RevocationPrinter:
     def warning(self, note: Note) -> str:
         """Return the text of a warning."""
         if note.code is NoteCode.CONNECTIONS_STAY_OPEN:
-            return f"{translated(note)}. {_SESSIONS}"
-        return translated(note)
+            return f"{note}. {_SESSIONS}"
+        return note
 
     def result(self, report: RevocationStatus, retry: Retry) -> str:
         """Return the result, then the warnings that were not printed yet."""
@@ -151,7 +150,7 @@ class RevocationPrinter:
         again = retry.adding(*(f"-delivered={name}" for name in files))
         if not report.get("Finishes"):
             return [self._manual_steps(report, again, retry)]
-        found = [f"The last step has failed: {translated(report['Fault'])}"] if report["Fault"] else []
+        found = [f"The last step has failed: {report['Fault']}"] if report["Fault"] else []
         if files:
             found.append(f"When these partners have the new file, run:\n{again}")
         else:
@@ -164,11 +163,11 @@ class RevocationPrinter:
         if any(holder.get("HostID") for holder in report["Behind"]):
             lines += [
                 "If one of these hosts is lost or stolen, revoke it, too:",
-                f"  {command_name('revoke')} -host=NAME",
+                "  caserver revoke -host=NAME",
             ]
         lines += self._advice_for_fetched_leaves(report)
         if report["Unknown"]:
-            lines.append(f"Check that your services have new leaves, as with `{command_name('doctor')} -tls`.")
+            lines.append("Check that your services have new leaves, as with `caserver doctor -tls`.")
         return "\n".join(
             [*lines, "To cut off those that are left, until they have new leaves, run:", retry.adding("-force")]
         )
@@ -234,4 +233,4 @@ def _has_cut_off(report: RevocationStatus) -> bool:
 
 
 def _pods(report: RevocationStatus) -> list[str]:
-    return ["\n".join(map(translated, report["PodAdvice"]))] if report.get("PodAdvice") else []
+    return ["\n".join(report["PodAdvice"])] if report.get("PodAdvice") else []

@@ -18,7 +18,6 @@ from caserver.cli.ca.revoke_request import finishing
 from caserver.cli.calls.retries import persistently, status_of
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import escaped, warning
-from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
@@ -105,7 +104,7 @@ class Watch:
             if self._force:
                 self._unknown = report["Unknown"] or before["Unknown"]
         if report.get("Fault") and report["Fault"] != before["Fault"]:
-            fault = translated(escaped(report["Fault"]))
+            fault = escaped(report["Fault"])
             self._narrator.tell(warning(f"a step has failed, and the leader tries it again: {fault}"))
         self._narrator.note(report)
 

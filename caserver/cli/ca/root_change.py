@@ -18,7 +18,6 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import as_json, complain, escaped, say, warn
-from caserver.cli.wording.references import command_name, translated
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
@@ -70,7 +69,7 @@ def _install_chain(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrin
     from caserver.pki.given_chain import read_chain  # noqa: PLC0415 - too slow for `rotate` and -h
 
     if not parsed.arguments:
-        raise UsageError(f"name the file with the certificates: {command_name('roots install-chain')} chain.pem")
+        raise UsageError("name the file with the certificates: caserver roots install-chain chain.pem")
     chain: list[str] = []
     for name in parsed.arguments:
         text = text_of(name, "chain", may_be_der=True)
@@ -107,7 +106,7 @@ def _distrust(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) 
 
 def _withdraw(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) -> int:
     if len(parsed.arguments) != 1:
-        raise UsageError(f"name one root: {command_name('roots withdraw')} <root>")
+        raise UsageError("name one root: caserver roots withdraw <root>")
     root = parsed.arguments[0]
     change = Change.parse(parsed, routes.PUT_CA_WITHDRAW, root=root)
     if not (change.is_plan or parsed.switch(_NOW.name)):
@@ -120,7 +119,7 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) 
 def _warn_first(api: API, root: str) -> list[Note]:
     plan = _prepare_withdrawal(api, root, "plan", Action("plan the withdrawal"))
     notes = notes_of(plan.get("Warnings"), plan.get("WarningCodes")) if plan else []
-    if lines := [f"  {translated(note)}" for note in notes if note.code not in _AFTERWARDS]:
+    if lines := [f"  {note}" for note in notes if note.code not in _AFTERWARDS]:
         head = f"The withdrawal begins in {_WARNING_WAIT} s; press Ctrl-C to keep the root. Warnings:"
         complain("\n".join([head, *lines]))
         pause(_WARNING_WAIT)

@@ -18,7 +18,6 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.printers.output import escaped, say
 from caserver.cli.printers.results import narrate
-from caserver.cli.wording.references import command_name
 
 if TYPE_CHECKING:
     from caserver.common.answers.holders import Holders
@@ -59,7 +58,7 @@ def _plan(parsed: Parsed, api: API, change: Change, following: Following, printe
     with suppress(CommandFailed):  # the plan also works with servers that know no holders
         holders = holders_of(api, TOO_OLD)
     following.require_presence(holders)
-    retry = Retry(same_line(command_name("rotate"), parsed))
+    retry = Retry(same_line("caserver rotate", parsed))
     if holders and (paragraphs := rotation_blockers(escaped(holders), retry, skips_away=following.skips_away)):
         narrate(parsed, "\n" + "\n\n".join(paragraphs))
     return 0

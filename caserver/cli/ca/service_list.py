@@ -18,9 +18,7 @@ from caserver.cli.printers.output import (
     server_now,
     show,
     table,
-    with_short_remedies,
 )
-from caserver.cli.wording.references import translated
 from caserver.common.text.fields import ROOT_ID_SHOWN
 
 if TYPE_CHECKING:
@@ -36,7 +34,7 @@ def list_services(
     query = {name: parsed.text(name) for name in names if parsed.text(name)}
     answer = API(parsed, environ).send(Action("read live leaves"), routes.GET_CA_LEAVES, query=query)
     first = int(parsed.text("offset") or 0)
-    leaves = with_short_remedies(routes.GET_CA_LEAVES.decode(answer))
+    leaves = routes.GET_CA_LEAVES.decode(answer)
     show(parsed, leaves, lambda found: as_text(found, first, server_now(answer.headers)))
 
 
@@ -57,7 +55,7 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
     if document["Truncated"]:
         notes.append("The list is incomplete: the servers have too many leaves to remember, and forgot the oldest.")
     if document.get("Unknown"):
-        notes.append(f"It is unknown who else needs an old root: {translated(document['Unknown'])}.")
+        notes.append(f"It is unknown who else needs an old root: {document['Unknown']}.")
     if problems:
         notes.append("To see what is wrong and what to do, run: caserver doctor")
     nothing = f"No service matches. Services with a valid leaf: {document['Total']}.\n"

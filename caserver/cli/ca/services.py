@@ -12,7 +12,6 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import DRY_RUN, Command, Kind, Parsed, UsageError
 from caserver.cli.printers.output import format_flag
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name
 
 if TYPE_CHECKING:
     from caserver.common.answers.denials import Denial
@@ -31,7 +30,7 @@ def _allow(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _changed(parsed: Parsed, environ: Mapping[str, str], command: str, route: Endpoint[Denial, Never]) -> Denial:
     if len(parsed.arguments) != 1:
-        raise UsageError(f"name one service: {command_name(command)} <service>")
+        raise UsageError(f"name one service: caserver {command} <service>")
     query = {"service": parsed.arguments[0]} | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
     return API(parsed, environ).ask(Action("change the service"), route, query=query)
 

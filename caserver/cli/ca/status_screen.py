@@ -14,9 +14,8 @@ from caserver.cli.ca.next_step import next_step
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.lists import relative
-from caserver.cli.printers.output import counted, left, with_short_remedies
+from caserver.cli.printers.output import counted, left
 from caserver.cli.printers.progress import size_of
-from caserver.cli.wording.references import resolved, translated
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
 from caserver.health.facts import HOSTS
@@ -56,7 +55,7 @@ class Screen:
             document["Revocation"] = self._seen.revocation
         if self._status:
             document.update(self._status)
-        return with_short_remedies(document)
+        return document
 
     def text(self) -> str:
         """Return the screen."""
@@ -71,10 +70,9 @@ class Screen:
     def _problems(self, width: int, room: int) -> list[str]:
         findings = self._judgement.findings
         faults = sum(not check.is_warning for check in findings)
-        items = [(label(check), f"{check.name}: {translated(check.result, check.subject)}") for check in findings]
+        items = [(label(check), f"{check.name}: {check.result}") for check in findings]
         items[faults:faults] = [
-            (paint("?", Colour.WARNING), f"{subject}: {translated(gap.reason)}")
-            for subject, gap in self._judgement.unread.items()
+            (paint("?", Colour.WARNING), f"{subject}: {gap.reason}") for subject, gap in self._judgement.unread.items()
         ]
         lines: list[str] = []
         for number, (mark, text) in enumerate(items):
@@ -88,7 +86,7 @@ class Screen:
         seen, status = self._seen, self._status
         yield "Servers", self._servers()
         if seen.upgrade and (hint := seen.upgrade["Hint"]):
-            yield "Upgrade", translated(hint)
+            yield "Upgrade", hint
         if not status:
             yield "Root CA", seen.bundle["ActiveRootID"][:ROOT_ID_SHOWN] or "none yet"
             return
@@ -99,7 +97,7 @@ class Screen:
         yield "Partners", "unknown" if self._partners is None else first_few(self._partners, _NAMED) or "none"
         yield "Backups", self._backups(status)
         if seen.revocation:
-            yield from ((title, translated(text)) for title, text in revocation_facts(seen.revocation))
+            yield from revocation_facts(seen.revocation)
         elif status.get("Revoking"):
             yield "Revocation", "unfinished: services may still accept the stolen leaves"
         elif status["Rotation"]:
@@ -175,7 +173,7 @@ class Screen:
 
 def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:
     """Return a text beside its title, in ``most`` lines at most. A command stays in one line, so that it can be copied."""
-    text = printable(resolved(text).replace(".\n", ". ").replace("\n", "; "))
+    text = printable(text.replace(".\n", ". ").replace("\n", "; "))
     text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < width - indent else found[0], text)
     wrapped = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
     lines = [each.replace("\0", " ") for each in wrapped]

@@ -12,9 +12,8 @@ from caserver.cli.calls.failover import Failover, OneServer
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes, UsageError, options
 from caserver.cli.printers.output import complain, warning
-from caserver.cli.wording.references import variable_name
 from caserver.client import Answer, Client, ClientError, ClientSettings
-from caserver.client.client import DEFAULT_ADDRESS, variable
+from caserver.client.client import DEFAULT_ADDRESS, variable, variable_in_use
 from caserver.commands import TOKEN_FILES, TOKENS
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
@@ -97,7 +96,7 @@ class API:
         elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
-        for text in (*_ignored_tls(parsed, settings), *ignored_tokens):
+        for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens):
             complain(warning(text))
         others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
         self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
@@ -207,13 +206,13 @@ def ignored_token_variable(environ: Mapping[str, str]) -> Iterator[str]:
         yield f"{ignored} is ignored, because {_first_set(TOKEN_FILES, environ)} is set; unset one of them"
 
 
-def _ignored_tls(parsed: Parsed, settings: ClientSettings) -> Iterator[str]:
+def _ignored_tls(parsed: Parsed, environ: Mapping[str, str], settings: ClientSettings) -> Iterator[str]:
     """Yield a warning if a flag asks for a protection that the call does not have."""
     given = [each for each in ("ca-file", "ca-path", "client-cert", "client-key") if parsed.text(each)]
     if given and not Client(replace(settings, token=None)).is_https:
         yield f"-{given[0]} is ignored, because the address is plain HTTP; write https://"
     elif given and given[0].startswith("ca-") and not settings.verify:
-        yield f"-{given[0]} is ignored, because {variable_name('HTTP_SSL_VERIFY')} is false; unset it to verify the server"
+        yield f"-{given[0]} is ignored, because {variable_in_use(environ, 'HTTP_SSL_VERIFY')} is false; unset it to verify the server"
     elif parsed.text("client-key") and not settings.client_cert:
         yield "-client-key is ignored, because -client-cert is missing"
 

@@ -9,7 +9,6 @@ from typing import TypeVar
 
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, escaped
-from caserver.cli.wording.references import translated
 from caserver.client import UnexpectedResponse
 
 OUTAGE_MAX = 90  # attempts, a second apart
@@ -36,13 +35,13 @@ def persistently(
             return send()
         except CommandFailed as exc:
             if is_first and attempt == 1 and not status_of(exc):
-                raise CommandFailed(f"{exc.message}\nWhen a server answers, repeat the command") from exc
+                raise CommandFailed(f"{exc}\nWhen a server answers, repeat the command") from exc
             if is_refusal(exc):
                 raise
             if attempt == OUTAGE_MAX:
-                raise CommandFailed(f"{exc.message}\n{advice}") from exc
+                raise CommandFailed(f"{exc}\n{advice}") from exc
             if attempt == 1:
-                complain(exc.message.partition("\n")[0] + "\nTrying again until a leader answers.")
+                complain(str(exc).partition("\n")[0] + "\nTrying again until a leader answers.")
         pause(1)
     raise AssertionError("unreachable: the last attempt returns or raises")
 
@@ -54,6 +53,6 @@ def patiently(send: Callable[[], _Answer], pause: Callable[[float], None]) -> _A
     except UnexpectedResponse as exc:
         if exc.status != HTTPStatus.TOO_MANY_REQUESTS or not exc.retry_after:
             raise
-        complain(f"Waiting {exc.retry_after:g} s: {translated(escaped(exc.text.strip()))}.")
+        complain(f"Waiting {exc.retry_after:g} s: {escaped(exc.text.strip())}.")
         pause(exc.retry_after)
     return send()

@@ -15,7 +15,6 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
 from caserver.cli.printers.output import complain, format_flag, show, table
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name, translated
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
@@ -91,10 +90,10 @@ def _keyring(document: Keyring) -> str:
             "delete them, too.\n"
         )
     if steps := document.get("BeforeRemoval"):
-        text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {translated(each)}\n" for each in steps)
+        text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {each}\n" for each in steps)
     text += hosts_text(document) + older_roots_text(document)
     if step := document.get("NextStep"):
-        text += f"\nNext: {translated(step)}\n"
+        text += f"\nNext: {step}\n"
     return text
 
 
@@ -110,7 +109,7 @@ def _key_uses(keys: Sequence[KeyringKey], new: Sequence[str]) -> str:
     rows = [["Key", "Seals", "Removable"]]
     for key in keys:
         if not key.get("Removable"):
-            removable = "no: " + "; ".join(map(translated, key.get("NeededBecause") or ()))
+            removable = "no: " + "; ".join(key.get("NeededBecause") or ())
         elif key.get("ID") in new:
             removable = "no: it is the new key"
         else:
@@ -130,7 +129,7 @@ def hosts_text(keyring: Keyring) -> str:
         printable(f"    {each['Name'] or each['ID']} ({', '.join(each['Services'])})") for each in hosts[:_HOSTS_SHOWN]
     ]
     if len(hosts) > _HOSTS_SHOWN:
-        lines.append(f"    and {len(hosts) - _HOSTS_SHOWN} more: {command_name('secret')} -format=json")
+        lines.append(f"    and {len(hosts) - _HOSTS_SHOWN} more: caserver secret -format=json")
     return "".join(f"{each}\n" for each in lines)
 
 

@@ -16,7 +16,6 @@ from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn_of_even_servers
 from caserver.cli.printers.results import show_data
-from caserver.cli.wording.references import command_name, translated
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -138,7 +137,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     def progress(reason: Note) -> None:
         nonlocal hint
-        complain(translated(reason))
+        complain(reason)
         if hint and reason.code is NoteCode.PEER_NOT_CONNECTED:
             complain(hint)
             hint = ""
@@ -159,7 +158,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _failed(api: API, action: Action, exc: ClientError) -> CommandFailed:
     """Return the error of a change of the list. Former releases have no route to add, and refuse to remove."""
     if exc.code is ErrorCode.METHOD_NOT_ALLOWED:
-        steps = f"Upgrade every server, then run `{command_name('upgrade finish')}`"
+        steps = "Upgrade every server, then run `caserver upgrade finish`"
         return ActionFailed(action, f"the release of this server is older than 0.2.0\n{steps}")
     return CallFailed(action, exc, api)
 

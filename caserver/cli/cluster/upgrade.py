@@ -13,7 +13,6 @@ from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, Parsed
 from caserver.cli.printers.output import format_flag, show, table
-from caserver.cli.wording.references import translated
 
 if TYPE_CHECKING:
     from caserver.common.answers.upgrade import UpgradeStatus
@@ -54,8 +53,8 @@ def _finish(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _text(document: UpgradeStatus) -> str:
     servers = document["Servers"]
     rows = [[each["Name"], each["Release"] or "unknown", str(each["MaxLevel"] or "unknown")] for each in servers]
-    lines = [f"Cluster level {document['Level']}; {translated(document['Hint']) or 'the upgrade is finished'}."]
-    lines += [translated(each["Problem"]) for each in servers if each["Problem"]]
+    lines = [f"Cluster level {document['Level']}; {document['Hint'] or 'the upgrade is finished'}."]
+    lines += [each["Problem"] for each in servers if each["Problem"]]
     return "\n".join([table([["Node", "Release", "MaxLevel"], *rows]), *lines])
 
 

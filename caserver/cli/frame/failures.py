@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import sys
-
 from caserver.cli.wording.causes import after, capitalized, lacks_only_a_leader
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import command_name, resolved, translated, translated_remedy
 from caserver.client.client import ClientError
 
 
@@ -44,15 +41,6 @@ class ActionByID(Action):
 class Failure(Exception):
     """An error that the dispatcher prints. Its argument is a text or a ``Phrase``."""
 
-    @property
-    def message(self) -> str:
-        """The text with its references, as a part of another message."""
-        return super().__str__()
-
-    def __str__(self) -> str:
-        """Return the text for standard error."""
-        return resolved(self.message, sys.stderr)
-
 
 class UsageError(Failure):
     """The command line is wrong. The message is printed with the usage of the command."""
@@ -70,9 +58,8 @@ class ActionFailed(CommandFailed):
         self.action = action
         self.cause = cause
 
-    @property
-    def message(self) -> str:
-        """The action and its cause."""
+    def __str__(self) -> str:
+        """Return the action and its cause."""
         return worded(self.cause, self.action)
 
 
@@ -81,25 +68,19 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
     if not isinstance(cause, ClientError):
         return after(action, _text_of(cause))
     wording = printer().failed_request(cause, action)
-    lines = [wording.start + translated(wording.sentence)]
+    lines = [wording.start + wording.sentence]
     if wording.remedy:
-        lines.append(translated_remedy(capitalized(wording.remedy)))
+        lines.append(capitalized(wording.remedy))
     elif lacks_only_a_leader(cause):
-        lines.append(f"Find out why: {command_name('doctor')}")
+        lines.append("Find out why: caserver doctor")
     return "\n".join(lines)
 
 
 def in_one_line(error: ClientError) -> str:
     """Return why a request has failed, without a remedy."""
     wording = printer().failed_request(error, None)
-    return " ".join((wording.start + translated(wording.sentence)).split())
+    return " ".join((wording.start + wording.sentence).split())
 
 
 def _text_of(cause: Exception | Phrase | str) -> str:
-    if isinstance(cause, Failure):
-        return cause.message
-    if isinstance(cause, OSError):  # it names a file, and no command
-        return printer().exception(cause)
-    if isinstance(cause, Exception):
-        return translated(printer().exception(cause))
-    return str(cause)
+    return printer().exception(cause) if isinstance(cause, Exception) and not isinstance(cause, Failure) else str(cause)

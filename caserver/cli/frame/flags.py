@@ -12,7 +12,6 @@ from enum import Enum, auto
 from caserver.cli.frame.failures import CommandFailed as CommandFailed  # noqa: PLC0414 - commands import it with their flags
 from caserver.cli.frame.failures import Phrase
 from caserver.cli.frame.failures import UsageError as UsageError  # noqa: PLC0414 - commands import it with their flags
-from caserver.cli.wording.references import resolved
 from caserver.commands import CASERVER_FIRST
 from caserver.common.text import values
 from caserver.common.text.fields import DURATION_REMEDY, go_duration
@@ -179,7 +178,7 @@ class Command:
     @property
     def summary(self) -> str:
         """The first sentence of the description, without its period."""
-        return resolved(self.description).partition("\n")[0].partition(". ")[0].removesuffix(".")
+        return self.description.partition("\n")[0].partition(". ")[0].removesuffix(".")
 
     def spelled(self, released: str) -> Command:
         """Return the same command under its released spelling."""
@@ -233,7 +232,7 @@ class Command:
         for title, group in self.flags:
             parts.append(title)
             parts.extend(_flag_help(flag) for flag in group)
-        return resolved("\n\n".join(parts)) + "\n"
+        return "\n\n".join(parts) + "\n"
 
 
 def options(*flags: Flag) -> Sequence[tuple[str, Sequence[Flag]]]:
@@ -359,5 +358,5 @@ def _wrapped(text: str, *, margin: str = "") -> str:
 
     return "\n\n".join(
         textwrap.fill(each, _WIDTH, initial_indent=margin, subsequent_indent=margin, break_on_hyphens=False)
-        for each in resolved(text).split("\n\n")
+        for each in text.split("\n\n")
     )

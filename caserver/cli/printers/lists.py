@@ -13,7 +13,6 @@ from caserver.cli.printers.colour import plain
 from caserver.cli.printers.output import DocumentT, escaped, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import resolved
 
 DETAILED = Flag("detailed", "Show all details, in several lines for each item.", Takes.NOTHING, needs_short_name=True)
 SHORT_ID = 8  # characters of a UUID
@@ -54,7 +53,7 @@ def _show_lines(parsed: Parsed, listing: Listing, in_full: Callable[[], None]) -
 
 def _fitted(listing: Listing) -> list[Sequence[str]]:
     """Return the heading and the rows, with the widest columns of prose shortened until the lines fit."""
-    rows = [listing.headings, *([resolved(cell) or "-" for cell in row] for row in listing.rows)]
+    rows = [listing.headings, *([cell or "-" for cell in row] for row in listing.rows)]
     widths = [max(len(plain(cell)) for cell in column) for column in zip(*rows, strict=True)]
     prose = [listing.headings.index(each) for each in listing.prose]
     while prose and sum(widths) + 2 * (len(widths) - 1) > _WIDTH:

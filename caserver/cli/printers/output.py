@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TextIO, TypeVar, cast
 
@@ -17,8 +16,6 @@ from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
 from caserver.cli.printers.streams import flush
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import resolved, translated, translated_remedy
-from caserver.common.text.fields import FaultyConfig, fault_text
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -49,7 +46,7 @@ def complain(text: str) -> None:
 
 
 def _write(text: str, stream: TextIO) -> None:
-    write_above(rendered(printable_lines(resolved(text, stream).removesuffix("\n") + "\n"), stream), stream)
+    write_above(rendered(printable_lines(text.removesuffix("\n") + "\n"), stream), stream)
 
 
 def warning(text: str) -> str:
@@ -58,10 +55,10 @@ def warning(text: str) -> str:
     return f"{label} {text}"
 
 
-def warn(warnings: list[str], *values: str) -> None:
-    """Print the warnings of a server about these ``values`` of a user."""
+def warn(warnings: list[str]) -> None:
+    """Print the warnings of a server."""
     for sentence in escaped(warnings):
-        complain(warning(translated(sentence, *values)))
+        complain(warning(sentence))
 
 
 def format_flag(*formats: str) -> Flag:
@@ -77,29 +74,9 @@ def show(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str
         say(as_text(escaped(document)))
 
 
-def with_short_remedies(document: DocumentT) -> DocumentT:
-    """Return an answer whose remedies and actions name commands as the user does. Other members may hold users' data."""
-    return cast("DocumentT", _with_short_remedies(document))
-
-
-def _with_short_remedies(document: object) -> object:
-    if isinstance(document, list):
-        return [_with_short_remedies(item) for item in document]
-    if not isinstance(document, dict):
-        return document
-    subject = document.get("Subject", "")
-    return {
-        key: translated(value, subject) if key in ("Remedy", "Action") else _with_short_remedies(value)
-        for key, value in document.items()
-    }
-
-
 def listed_faults(heading: str, exc: InvalidConfig) -> str:
     """Return the faults of a configuration below a heading, one a line."""
-    text = exc.detail
-    if isinstance(exc, FaultyConfig):
-        text = fault_text([replace(fault, remedy=translated_remedy(fault.remedy)) for fault in exc.faults])
-    return heading + "".join(f"\n    {line}".rstrip(" ") for line in translated(text).splitlines())
+    return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
 
 
 def escaped(document: DocumentT) -> DocumentT:
@@ -117,12 +94,12 @@ def _escaped(document: object) -> object:
 
 def as_json(document: object, indent: str = "    ") -> str:
     """Return indented JSON."""
-    return printable_lines(resolved(json.dumps(document, indent=indent, ensure_ascii=False))) + "\n"
+    return printable_lines(json.dumps(document, indent=indent, ensure_ascii=False)) + "\n"
 
 
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows with aligned columns, two spaces apart, as Consul prints them."""
-    rows = [[printable(resolved(cell)) for cell in row] for row in rows]
+    rows = [[printable(cell) for cell in row] for row in rows]
     widths = [max(len(plain(row[column])) for row in rows) for column in range(len(rows[0]))]
     lines = ("  ".join(padded(cell, width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows)
     return "\n".join(lines) + "\n"

@@ -11,7 +11,6 @@ from typing import TextIO
 from caserver.cli.printers.colour import rendered
 from caserver.cli.printers.streams import write
 from caserver.cli.wording.printer import printer
-from caserver.cli.wording.references import resolved
 from caserver.common.text.quoting import printable
 
 _NO_WRAP, _WRAP = "\x1b[?7l", "\x1b[?7h"  # a line that the terminal has wrapped could not be erased
@@ -70,7 +69,7 @@ def size_of(stream: TextIO) -> os.terminal_size:
 
 
 def _shown(line: str, stream: TextIO) -> str:
-    return rendered(printable(resolved(line, stream)), stream)
+    return rendered(printable(line), stream)
 
 
 def write_above(text: str, stream: TextIO) -> None:

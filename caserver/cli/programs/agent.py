@@ -17,7 +17,6 @@ from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed,
 from caserver.cli.frame.garbage import loading
 from caserver.cli.printers.output import format_flag, show
 from caserver.cli.programs.server_flags import SERVER_FLAGS
-from caserver.cli.wording.references import translated
 from caserver.common.former_sentences.notes import note_of
 from caserver.common.note_codes import NoteCode
 
@@ -58,7 +57,7 @@ def _reload(parsed: Parsed, environ: Mapping[str, str]) -> None:
         found = routes.PUT_AGENT_RELOAD.decode(answer)
     lines = ["Configuration reload triggered"]
     lines += [f"Now in force: {', '.join(found['Changed'])}"] if found["Changed"] else []
-    lines += [f"Not in force: {kept['Setting']}; {translated(kept['Remedy'])}" for kept in found["Kept"]]
+    lines += [f"Not in force: {kept['Setting']}; {kept['Remedy']}" for kept in found["Kept"]]
     show(parsed, found, lambda _: "\n".join(lines))
     remedies = [note_of(kept["Remedy"], kept.get("RemedyCode")) for kept in found["Kept"]]
     if any(remedy.code is NoteCode.SECRET_NOT_OPENED for remedy in remedies):

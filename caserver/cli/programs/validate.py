@@ -11,7 +11,6 @@ from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
 from caserver.cli.printers.results import conclude
 from caserver.cli.programs.server_config import load
-from caserver.cli.wording.references import translated
 from caserver.common.settings.sources import Keys, gather
 from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import read_settings
@@ -33,7 +32,7 @@ def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
         conclude(parsed, {"Valid": False, "Faults": exc.detail.splitlines(), "Warnings": []})
         raise CommandFailed(listed_faults("Config validation failed:", exc)) from exc
     for warning in warnings:
-        complain(f"Warning: {translated(warning)}")
+        complain(f"Warning: {warning}")
     if not parsed.switch("quiet"):
         show(parsed, {"Valid": True, "Faults": [], "Warnings": list(warnings)}, lambda _: "Configuration is valid!")
 

@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.calls.api import API_FLAGS, client_settings, ignored_token_variable, token_file
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageError
 from caserver.cli.frame.garbage import loading
-from caserver.cli.wording.references import resolved, variable_name
-from caserver.client.client import variable
+from caserver.client.client import variable, variable_in_use
 
 if TYPE_CHECKING:
     from caserver.host.workload.settings import Settings
@@ -179,7 +178,7 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
         flags=flags,
         workloads={service: workload} if service else {},
         token_file=token_file(parsed, environ),
-        token_variable=resolved(variable_name("HTTP_TOKEN_FILE")),
+        token_variable=variable_in_use(environ, "HTTP_TOKEN_FILE"),
         client=client_settings(parsed, environ),
         must_run=True,
     )

@@ -20,13 +20,6 @@ class FrozenPrinter(Printer):
         super().__init__(environ)
         self._phrases = PHRASES | PHRASES_OF.get(command, {})
 
-    def command(self, name: str, released: str, stream: TextIO) -> str:
-        return released
-
-    def variable(self, ending: str, stream: TextIO) -> str:
-        own = f"CASERVER_{ending}"  # it wins, so advice to set Consul's variable would not help
-        return own if self._environ.get(own) else f"CONSUL_{ending}"
-
     def phrase(self, template: str) -> str:
         return self._phrases.get(template, template)
 
@@ -64,13 +57,7 @@ class FrozenPrinter(Printer):
 
 
 class KeptNamePrinter(FrozenPrinter):
-    """For a name that was always short, such as `init`. A terminal gets short names and colour; a script gets neither."""
+    """For a name that was always short, such as `init`. A terminal gets colour."""
 
     painted = Printer.painted
     can_draw_on = Printer.can_draw_on
-
-    def command(self, name: str, released: str, stream: TextIO) -> str:
-        return Printer.command(self, name, released, stream) if stream.isatty() else released
-
-    def variable(self, ending: str, stream: TextIO) -> str:
-        return Printer.variable(self, ending, stream) if stream.isatty() else super().variable(ending, stream)

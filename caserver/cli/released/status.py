@@ -99,11 +99,11 @@ def status_text(document: CAStatus, now: datetime | None, revocation: Revocation
     if ends := next((root.get("ChainEndsAt") for root in document["Roots"] if root["Active"]), None):
         lines.append(f"Intermediate  {left(ends, now)} left")
     if document.get("CSRWaits"):
-        lines.append("CSR           waits for: caserver connect ca install-chain FILE")
+        lines.append("CSR           waits for: caserver roots install-chain FILE")
     if revocation and revocation["Finishes"]:
         lines += [f"{title:14}{text}" for title, text in revocation_facts(revocation)]
     elif document.get("Revoking"):
-        lines.append("Revocation    is unfinished; unless it is running, run: caserver connect ca revoke -continue")
+        lines.append("Revocation    is unfinished; unless it is running, run: caserver revoke -continue")
     rows = [["Root", "Active", "Issuer", "Left", "Live leaves"]]
     for root in document["Roots"]:
         active, ends = "true" if root["Active"] else "false", left(root["NotAfter"], now)
@@ -129,7 +129,7 @@ def problems_text(document: CAStatus | LiveLeaves, now: datetime | None, total_a
     if (more := total_at_risk - len(at_risk)) > 0:
         lines.append(f"{more} more are at risk.")
     if lines:
-        parts.append("\n".join([*lines, "For the remedies, run: caserver connect ca doctor"]))
+        parts.append("\n".join([*lines, "For the remedies, run: caserver doctor"]))
     return "".join(f"\n{each}\n" for each in parts)
 
 
@@ -147,7 +147,7 @@ def _former_root_text(root: RootStatus, now: datetime | None) -> str:
     short = root["ID"][:ROOT_ID_SHOWN]
     text = f"Root {short} is removed in {left(root['RemovedAt'] or '', now)}, because {root['KeptBecause']}.\n"
     if root["DistrustedAt"]:
-        text += f"Its key is compromised. Proxies accept it until you run: caserver connect ca withdraw {short}\n"
+        text += f"Its key is compromised. Proxies accept it until you run: caserver roots withdraw {short}\n"
     return text
 
 
@@ -173,7 +173,7 @@ def _rotation_text(rotation: RotationStatus, now: datetime | None) -> str:
     if unknown:
         lines.append(f"It is unknown who else is behind: {unknown}.")
     if moved < services:
-        lines.append("To see the others: caserver connect ca leaves -root=former")
+        lines.append("To see the others: caserver services -root=former")
     if rotation["Stalled"]:
         lines.append(f"It is held up: {rotation['Stalled']}.")
     if not rotation["CrossSigned"]:

@@ -31,7 +31,7 @@ def from_memory(
             if secrets.keys() >= set(keys):  # otherwise the answer may be from before a change of the secret
                 return secrets
         except CommandFailed as exc:
-            earlier = f"{exc.message}\n"
+            earlier = f"{exc}\n"
     rescue.ask(data_dir)
     if not reloads:
         raise CommandFailed(

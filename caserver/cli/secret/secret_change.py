@@ -38,7 +38,6 @@ from caserver.cli.programs.server_config import load
 from caserver.cli.secret.waits import WaitPrinter
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import opening_fault, require_started
-from caserver.cli.wording.references import command_name, translated
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.client.servers import is_outage
 from caserver.common.environment import SystemEntropy
@@ -216,7 +215,7 @@ class _Change:
             names = printable(", ".join(each["Node"] for each in nodes))
             raise CommandFailed(
                 f"The servers are {names}; give one SSH destination for each. Remove a stolen, lost or unknown server "
-                f"first: {command_name('cluster remove')} -id=NAME"
+                f"first: caserver cluster remove -id=NAME"
             )
         self._held = {key for node in nodes for key in node["Keys"]}
         self._check_files()
@@ -309,7 +308,7 @@ class _Change:
                 cause = exc.cause
                 if not (isinstance(cause, ConnectionFailed | UnexpectedResponse) and is_outage(cause)):
                     raise
-                problem = exc.message
+                problem = str(exc)
             waited = monotonic() - began
             if waited > self._timeout:
                 raise CommandFailed(
@@ -324,11 +323,11 @@ def _obstacle(keyring: KeyringStatus) -> str:
     step = note_of(keyring.get("NextStep", ""), keyring.get("NextStepCode"))
     partners = ", ".join(keyring.get("PartnersBehind", ()))
     if step.code is not NoteCode.REMOVE_FORMER_SECRETS or not (partners or keyring.get("HostsBehind")):
-        return translated(printable(step))
+        return printable(step)
     if not keyring.get("HostsBehind"):
         return (
             f"These partners have not: {printable(partners)}. Repair the network connection to them; see "
-            f"`{command_name('partners')}`. With -force, the change goes on, and they need a new partner string."
+            f"`caserver partners`. With -force, the change goes on, and they need a new partner string."
         )
     return (
         f"These hosts may lack it:\n{hosts_text(keyring)}Start or reload their agents, or delete them. With -force, the "

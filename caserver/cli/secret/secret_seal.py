@@ -182,7 +182,7 @@ class _Sealer:
         try:
             return to_stored(secrets, file.sealing, unchanged)
         except CommandFailed as exc:
-            raise CommandFailed(f"{exc.message}\n{_SAME_KEY}") from exc
+            raise CommandFailed(f"{exc}\n{_SAME_KEY}") from exc
 
     def _secret(self, line: Secret, file: SecretFile, sealing: Sealing) -> Secret:
         result = self._opener.open(line, sealing)
@@ -197,7 +197,7 @@ class _Sealer:
             if self._folder is None and (secret := self._in_memory(file, sealing).get(id_of(line))):
                 return secret
         except CommandFailed as exc:
-            problem += f"\n{exc.message}"
+            problem += f"\n{exc}"
         remedy = self._folder.remedy(file) if self._folder else f"copy {places.SECRET} from a server where it opens"
         raise CommandFailed(f"{problem}\nThe secret has the ID {id_of(line)}. {_OTHER_KEY}. Or {remedy}")
 

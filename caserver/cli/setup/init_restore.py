@@ -75,7 +75,7 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
         secrets = to_plain(lost.cluster_secrets, lost.sealing, UNWRITTEN)
     except CommandFailed as exc:
         raise CommandFailed(
-            f"{exc.message}\nRepair the key service, or give -{SECRET_FLAG.name} with the secret from a plain copy or from the "
+            f"{exc}\nRepair the key service, or give -{SECRET_FLAG.name} with the secret from a plain copy or from the "
             "disk of a server"
         ) from exc
     ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}

@@ -47,7 +47,6 @@ from caserver.cli.setup.install_wait import wait_for_cluster
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import Machine, unit_word
 from caserver.cli.setup.seal_unit import plan_seal
-from caserver.cli.wording.references import translated
 from caserver.client import ClientError, ClientSettings
 from caserver.client.join_file import read_invitation
 from caserver.common.join_string import Invitation, parse_invitation
@@ -449,7 +448,7 @@ def _join(machine: Machine, given: Invitation, source: str, settings: Settings) 
         return False
     hint = former_host(machine.at(STATE))
     advice = "" if source == _STANDARD_INPUT else f" You can delete {source}."
-    machine.tell(f"Joined.{advice}" + (f"\nNote: {translated(hint)}" if hint else ""))
+    machine.tell(f"Joined.{advice}" + (f"\nNote: {hint}" if hint else ""))
     return True
 
 

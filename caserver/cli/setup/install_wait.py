@@ -10,7 +10,6 @@ from caserver.cli.files.secret_files import to_plain
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.frame.waiting import STARTING, pause
 from caserver.cli.printers.output import complain, say
-from caserver.cli.wording.references import translated
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.environment import SystemClock
 from caserver.common.text.quoting import printable
@@ -35,7 +34,7 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
             config.cluster_secrets, config.sealing, "the server runs, but `caserver secret change` would fail"
         )
     except CommandFailed as exc:
-        complain(f"Warning: {exc.message}")
+        complain(f"Warning: {exc}")
         return None
     pems = HttpsCA(Keyring([decode_secret(each.reveal()) for each in secrets])).pems
     settings = [
@@ -55,7 +54,7 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
             tell("The cluster has a leader and a root.")
             return True
         if clock.monotonic() >= deadline:
-            complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {translated(printable(reasons[0]))}")
+            complain(f"Warning: the cluster is not ready after {seconds:.0f} s: {printable(reasons[0])}")
             return False
         pause(_POLL)
 

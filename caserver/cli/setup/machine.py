@@ -19,7 +19,6 @@ from caserver.cli.manual.help import SHIPPED
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import HERE, conclude, narrate, next_command
 from caserver.cli.printers.streams import flush
-from caserver.cli.wording.references import command_name
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -147,11 +146,9 @@ class Machine:
         self.require_root()
         faults = []
         if not self.has_systemd():
-            faults.append(
-                f"systemd does not run here; start `{command_name('server')}` or `caserver workload` in another way"
-            )
+            faults.append("systemd does not run here; start `caserver server` or `caserver workload` in another way")
         elif (version := self._systemd_version()) and version < systemd:
-            remedy = f"use a newer system, or start `{command_name('server')}` in another way"
+            remedy = "use a newer system, or start `caserver server` in another way"
             faults.append(f"the unit needs systemd {systemd} or later, and this machine has {version}; {remedy}")
         program = Path(self.program[0])
         if places := [each for each in hidden if any(p.is_relative_to(each) for p in (program, program.resolve()))]:

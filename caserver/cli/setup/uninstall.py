@@ -18,7 +18,6 @@ from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.results import ADMIN_SHELL, next_command
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
-from caserver.cli.wording.references import command_name
 from caserver.common.files import DRAFT, KEPT
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
@@ -51,7 +50,7 @@ def _removal(machine: Machine, words: str, name: str | None, placeholder: str) -
     flag = f"-id={shlex.quote(name or placeholder)}"
     if name:
         machine.outcome.next.append(next_command(ADMIN_SHELL, f"caserver {words} {flag}"))
-    return f"{command_name(words)} {flag}"
+    return f"caserver {words} {flag}"
 
 
 PARTS = {

@@ -11,7 +11,6 @@ from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, show
 from caserver.cli.programs.server_config import load
-from caserver.cli.wording.references import command_name
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
 from caserver.server.config.acl_settings import ACLSettings
@@ -58,7 +57,7 @@ def import_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if not parsed.texts("config-file"):
         raise UsageError("-config-file is missing: give the new configuration of this server")
     if not parsed.arguments:
-        raise UsageError(f"no export is given: name the files that `{command_name('recover export')}` wrote")
+        raise UsageError("no export is given: name the files that `caserver recover export` wrote")
     config = load(parsed, environ)
     if config.data_dir is None:
         raise UsageError("the configuration has no data_dir to import to")

@@ -21,7 +21,6 @@ from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import as_json, complain, format_flag, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
-from caserver.cli.wording.references import translated
 from caserver.errors import InvalidArchive
 from caserver.pki.checks import Check, as_documents
 from caserver.server.node.archive import Meta, read_meta
@@ -129,7 +128,7 @@ def restore(parsed: Parsed, environ: Mapping[str, str], *, success: str) -> None
     show_data(parsed, {"DryRun": dry_run, **(report or {})}, lambda _: "\n".join(lines))
     if report:
         for sentence in report.get("Warnings", ()):
-            complain(f"Warning: {translated(sentence)}")
+            complain(f"Warning: {sentence}")
 
 
 def _send_backup(parsed: Parsed, environ: Mapping[str, str], source: Path) -> RestoreReport | None:

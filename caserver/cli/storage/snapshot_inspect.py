@@ -9,7 +9,6 @@ from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
-from caserver.cli.wording.references import command_name, translated
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive
 from caserver.server.imports.consul.records import Records
@@ -55,7 +54,7 @@ def _content(meta: Meta, encoded: bytes) -> dict[str, object]:
     try:
         _, state = decoded(encoded)
     except InvalidArchive as exc:  # the file is whole, and a later release may read it
-        complain(f"Warning: {translated(exc.detail)}")
+        complain(f"Warning: {exc.detail}")
         return saved
     counts = {"Tokens": len(state.acl.tokens), "Hosts": len(state.acl.hosts)}
     return {
@@ -89,7 +88,7 @@ def _consul_content(meta: Meta, records: Records) -> dict[str, object]:
         }
         taken.configuration()
     except InvalidArchive as exc:  # the file is whole
-        complain(f"Warning: `{command_name('server')} -restore` refuses this snapshot: {translated(exc.detail)}")
+        complain(f"Warning: `caserver server -restore` refuses this snapshot: {exc.detail}")
     return saved
 
 

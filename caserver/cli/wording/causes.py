@@ -19,7 +19,7 @@ _FIND_A_SERVER = (
 )
 _CHECK_THE_SERVER = (
     "check that the server runs, and read its log. After a start, it needs a moment.\n"
-    "Use -http-addr or CONSUL_HTTP_ADDR for another address"
+    "Use -http-addr or CASERVER_HTTP_ADDR for another address"
 )
 _NO_SERVER = (
     ConnectionCode.REFUSED,
@@ -59,7 +59,7 @@ class Attempt(Protocol):
 
 
 class Wording(NamedTuple):
-    """The parts of the message of a failed request. Only the last two are translated."""
+    """The parts of the message of a failed request."""
 
     start: str  # our words, and the values of the user
     sentence: str = ""  # of the server; it continues ``start``

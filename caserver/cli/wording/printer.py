@@ -18,16 +18,6 @@ class Printer:
     def __init__(self, environ: Mapping[str, str]) -> None:
         self._environ = environ
 
-    def command(self, name: str, released: str, stream: TextIO) -> str:
-        """Return the words with which a message on ``stream`` names a command."""
-        return f"caserver {name}"
-
-    def variable(self, ending: str, stream: TextIO) -> str:
-        """Return the name of a variable. A variable in use keeps its name: the user must find it in the environment."""
-        own = f"CASERVER_{ending}"
-        consul = f"CONSUL_{ending}"
-        return consul if self._environ.get(consul) and not self._environ.get(own) else own
-
     def phrase(self, template: str) -> str:
         """Return the wording of a ``Phrase``, with the places for its values."""
         return template

@@ -408,5 +408,5 @@ def refusal(text: str, wanted: str) -> WrongForm:
     if blocks := pem.blocks(text):
         return WrongForm(f"there is no {wanted}, but a PEM block {blocks[0].label}")
     if "caserver-partner-" in text:
-        return WrongForm("it is a partner string", "give it to `partner add` as @FILE, without -profile")
+        return WrongForm("it is a partner string", "give it to `caserver partners add` as @FILE, without -profile")
     return WrongForm(pem.NO_PEM)

@@ -146,6 +146,6 @@ class Roots:
             _log.info("roots published", bundle=self._name, roots=len(wanted.bundle.roots))
         if wanted.memory.trust.handover and not (before and before.memory.trust.handover):
             _log.warning(
-                "the CA has lost a root in a restore; restart the pods that `connect ca leaves -root=former` names, "
+                "the CA has lost a root in a restore; restart the pods that `caserver services -root=former` names, "
                 "or all pods if the cluster is new"
             )

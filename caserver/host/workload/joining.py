@@ -145,9 +145,7 @@ def _require_all_services(source: str, given: JoinString, wanted: Settings) -> N
     """Refuse a join string that lacks a service of this host. It replaces the former one, so that service would lose its leaves."""
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
-        remedy = (
-            f"name all services of this host: caserver acl join-token create -service={' -service='.join(services)}"
-        )
+        remedy = f"name all services of this host: caserver invite -service={' -service='.join(services)}"
         raise ClientError(f"{source} does not allow {', '.join(missing)}, and it would replace any former one", remedy)
 
 

@@ -66,7 +66,7 @@ def keystores(leaf: Leaf, bundle: TrustBundle, password: bytes) -> dict[str, byt
 def issued_files(directory: Path, bundle: TrustBundle, former: str) -> set[str]:
     """Return the regular files that hold only a leaf of this CA, its key or its roots.
 
-    `connect ca leaf` writes such files, and so does a command that puts a copy in place of a link to the ``former`` version.
+    `caserver cert` writes such files, and so does a command that puts a copy in place of a link to the ``former`` version.
     """
     texts = _read(directory, _TEXTS)
     combined = _read(directory / former, [COMBINED]).get(COMBINED, b"") if VERSION.fullmatch(former) else b""

@@ -111,7 +111,7 @@ def read_settings(
     flags: Mapping[str, object] | None = None,
     workloads: Mapping[str, object] | None = None,
     token_file: str = "",
-    token_variable: str = "CONSUL_HTTP_TOKEN_FILE",  # noqa: S107 - a name
+    token_variable: str = "CASERVER_HTTP_TOKEN_FILE",  # noqa: S107 - a name
     must_run: bool = False,
 ) -> Settings:
     """Read files or directories of files; InvalidConfig with one fault a line.

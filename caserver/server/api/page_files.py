@@ -6,8 +6,6 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from caserver.commands import names_in_messages, spellings
-
 HTML_TYPE = "text/html"
 INDEX = "index.html"
 HEADERS = {
@@ -35,6 +33,5 @@ class PageFile(NamedTuple):
 def page_files(*, is_local: bool) -> dict[str, PageFile]:
     """Read all files, which are small, and generate ``program.js``. ``is_local`` is true for ``caserver ui``."""
     found = {path.name: path.read_bytes() for path in _FOLDER.iterdir() if path.suffix in _TYPES}
-    facts = {"IS_LOCAL": is_local, "RENAMED": dict(names_in_messages()), "SPELLINGS": spellings(names_in_messages())}
-    found["program.js"] = "".join(f"export const {name} = {json.dumps(facts[name])};\n" for name in facts).encode()
+    found["program.js"] = f"export const IS_LOCAL = {json.dumps(is_local)};\n".encode()
     return {name: PageFile(data, f"{_TYPES[Path(name).suffix]}; charset=utf-8") for name, data in found.items()}

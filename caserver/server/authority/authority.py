@@ -465,7 +465,7 @@ class Authority:
         if names := not_in_force(initial, self._keys.configuration(configuration.stored)):
             _log.warning(
                 f"ca_config: {', '.join(names)}: this server's settings differ from the configuration in force and are "
-                "ignored; change the CA with `caserver connect ca set-config`"
+                "ignored; change the CA with `caserver config replace`"
             )
 
     async def _require_connect(

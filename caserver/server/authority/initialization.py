@@ -34,7 +34,7 @@ from caserver.server.state.stored.results import Applied, Reason, Refused
 
 INSPECT_TIMEOUT = 30.0  # seconds
 _CORRECT = "the CA is not initialized: correct ca_config in the files of all servers and"
-REMEDY = f"{_CORRECT} run `caserver reload` there, or write a configuration with `caserver connect ca set-config`"
+REMEDY = f"{_CORRECT} run `caserver reload` there, or write a configuration with `caserver config replace`"
 REMEDY_WITH_ACLS = (
     f"{_CORRECT} send them SIGHUP (systemctl reload caserver)"  # commands need a token, and none exists yet
 )

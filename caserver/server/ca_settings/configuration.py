@@ -203,7 +203,7 @@ def mldsa_fault(configuration: CAConfiguration) -> Fault | None:
         )
         return Fault("PrivateKeyType", problem, f"{classical}, or use the provider {DEFAULT_PROVIDER}")
     if configuration.custody.own:
-        remedy = f"{classical} for your own root, or replace that root first with `caserver connect ca rotate`"
+        remedy = f"{classical} for your own root, or replace that root first with `caserver rotate`"
         return Fault("PrivateKeyType", "only a generated root can have an ML-DSA key", remedy)
     return None
 
@@ -228,7 +228,7 @@ def _patched(body: _Body, stored: CAConfiguration, formats: Formats) -> _Body:
     kept = {key: value for key, value in stored.given.items() if fold(key) in known}
     own = {fold(key) for key in OWN_ROOT_KEYS} if stays and stored.custody.own else set()
     faults = [
-        Fault(f"Config.{key}", "null does not replace your root", "run `caserver connect ca rotate` to generate one")
+        Fault(f"Config.{key}", "null does not replace your root", "run `caserver rotate` to generate one")
         for key, value in body.config.items()
         if value is None and fold(key) in own
     ]

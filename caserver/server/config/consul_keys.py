@@ -125,7 +125,7 @@ REFUSED: dict[str, str] = {
     "acl_enforce_version_8": "remove it: agent and node permissions are always checked",
     "acl_master_token": "write acl { tokens { initial_management = ... } }",
     "acl_replication_token": "remove it: tokens are always replicated to all servers",
-    "acl_token": "give policies to the anonymous token with `caserver acl token update`",
+    "acl_token": "give policies to the anonymous token with `caserver tokens update`",
     "acl_ttl": "remove it: every server has a copy of all tokens and policies",
     "enable_acl_replication": "remove it: tokens are always replicated to all servers",
     "workload": "start `caserver workload` with this file: it is not that of a server",

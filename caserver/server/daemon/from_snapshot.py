@@ -130,7 +130,7 @@ def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[T
     for what, why in taken.left_out[:_LOGGED_MAX]:
         _log.warning("left out of Consul's snapshot", what=what, reason=why)
     if len(taken.left_out) > _LOGGED_MAX:
-        _log.warning("more was left out of Consul's snapshot; `caserver snapshot inspect` lists everything")
+        _log.warning("more was left out of Consul's snapshot; `caserver backup inspect` lists everything")
     if taken.access.tokens and (not config.acl.enabled or config.acl.default_allow):
         _log.warning(
             "Consul had ACLs, but this server's file admits clients without a token; to keep them out, "

@@ -189,7 +189,7 @@ def trust_problems(state: CAState) -> list[Problem]:
 
 
 def _distrusted(root_id: str) -> Problem:
-    command = f"caserver connect ca withdraw {root_id}"
+    command = f"caserver roots withdraw {root_id}"
     reason = f"proxies still trust a root whose key is compromised; run: {command}"
     return Detailed.of("RootDistrusted", reason, subject=root_id, command=command)
 
@@ -199,7 +199,7 @@ def _unfinished(state: CAState) -> Problem:
     course = course_of(state)
     if course and not course.is_held:
         return "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
-    command = "caserver connect ca revoke -continue"
+    command = "caserver revoke -continue"
     hold = "the revocation is on hold; " if course else ""
     return Detailed.of("RevocationUnfinished", f"{danger}; {hold}run: {command}", command=command)
 

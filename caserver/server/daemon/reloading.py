@@ -217,7 +217,7 @@ def _remedy(name: str) -> Note:
     if name == "connect":
         return Note(
             NoteCode.ONLY_FOR_NEW_CLUSTER,
-            "it configures a new cluster only; change the CA with `caserver connect ca set-config`. To allow a new "
+            "it configures a new cluster only; change the CA with `caserver config replace`. To allow a new "
             "file for Vault, restart the agent first",
         )
     return Note(NoteCode.RESTART_SERVER, "restart the agent to use it")

@@ -56,7 +56,7 @@ class SecretChange:
     def check(self, keyring: Keyring) -> None:
         """InvalidConfig if these secrets would lose data, or cut this server off."""
         if fault := change_fault(self._log.state, self._log.leadership, self._keyring.key_ids, keyring.key_ids):
-            raise InvalidConfig(f"cluster_secret: {fault}; see `caserver operator keyring status`")
+            raise InvalidConfig(f"cluster_secret: {fault}; see `caserver secret`")
 
     async def change(self, keyring: Keyring) -> None:
         """Put other secrets into force. Connections that a dropped one authenticated end."""

@@ -192,9 +192,7 @@ class PodWait(Struct, frozen=True):
         summary = Note(code, text, waiting=waiting, seconds=self.seconds, overdue=self.overdue, unserved=self.unserved)
         if not self.unnamed:
             return summary, *self.restarts
-        more = (
-            f"  and {self.unnamed} more; after a rotation, `caserver connect ca leaves -root=former` names their pods"
-        )
+        more = f"  and {self.unnamed} more; after a rotation, `caserver services -root=former` names their pods"
         return summary, *self.restarts, Note(NoteCode.MORE_WORKLOADS, more, count=self.unnamed)
 
 

@@ -93,11 +93,11 @@ WORDS: Mapping[str, tuple[str, str]] = {
     Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
     Reason.PARTNER: (
         "it has not confirmed our new bundle",
-        "check that its servers run, and that they can reach these servers; see: caserver connect ca partner list",
+        "check that its servers run, and that they can reach these servers; see: caserver partners",
     ),
     Reason.PARTNER_FILE: (
         "it has our bundle as a file",
-        "give it the present output of: caserver connect ca partner export",
+        "give it the present output of: caserver partners export",
     ),
     Reason.NO_GRANT: (
         "its agent serves this service, but its host lacks the grant",

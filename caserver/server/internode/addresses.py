@@ -26,7 +26,7 @@ class ServerAddress(NamedTuple):
 
 def add_peer_command(name: str, address: ServerAddress | str) -> str:
     """Return the command that makes a running server a voter."""
-    return f"caserver operator raft add-peer {name} -address={shlex.quote(str(address))}"
+    return f"caserver cluster add {name} -address={shlex.quote(str(address))}"
 
 
 class AddressBook:

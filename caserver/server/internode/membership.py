@@ -22,11 +22,11 @@ from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVE
 
 PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
-RESTORED = "-restored"  # ends a generation that `agent -restore` began
+RESTORED = "-restored"  # ends a generation that `server -restore` began
 _OTHER_RESTORE = (
     "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config), "
 )
-FIRST_GENERATION = "0"  # later ones are made by `caserver operator recover import`: number and hash of the state
+FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
 
@@ -170,7 +170,7 @@ class Membership:
             restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
             return (
                 f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
-                f"{_OTHER_RESTORE if restored else ''}missed a `caserver operator recover import` (run it there with the "
+                f"{_OTHER_RESTORE if restored else ''}missed a `caserver recover import` (run it there with the "
                 "same exports), or lost its data (start it with -rejoin)"
             )
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
@@ -197,7 +197,7 @@ class Membership:
                 f"the cluster is at level {hello.cluster_level}, which this server does not know: upgrade this server"
             )
         elif hello.protocol == 1:
-            cause = f"it speaks protocol 1: stop it, upgrade it and run `caserver operator migrate` there, to {same}"
+            cause = f"it speaks protocol 1: stop it, upgrade it and run `caserver migrate` there, to {same}"
         elif hello.protocol != _protocol(hello.cluster_level):
             cause = f"it speaks protocol {hello.protocol}, this server {_protocol(hello.cluster_level)}: {same}"
         elif hello.level < self.cluster_level:

@@ -24,7 +24,7 @@ from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
 
 CATCH_UP = 2.0  # seconds that a refused caller waits at most for the copy to catch up
-_NO_HOST = "this token belongs to a joined host; use one from `caserver acl token create`, or from a login"
+_NO_HOST = "this token belongs to a joined host; use one from `caserver tokens create`, or from a login"
 
 
 class NodeGate:

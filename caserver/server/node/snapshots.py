@@ -135,7 +135,7 @@ class Backups:
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
             warning = Note(
                 NoteCode.LOGIN_RISKS_RETURN,
-                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver connect ca doctor",
+                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver doctor",
                 reasons=problems,
             )
             return structs.replace(report, warnings=(*report.warnings, warning))

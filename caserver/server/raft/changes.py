@@ -156,7 +156,7 @@ class Changes:
         if not members.addresses.listens:
             return ChangeAnswer(Verdict.REFUSED, name, _DEAF)
         if fault := members.key_fault(name):
-            reason = f"{fault}: give it the cluster_secret list of the others; see `caserver operator keyring status`"
+            reason = f"{fault}: give it the cluster_secret list of the others; see `caserver secret`"
             return ChangeAnswer(Verdict.REFUSED, name, reason)
         if not is_linked:
             reason = f"{name} is not connected: {members.addresses.faults.get(name, 'no attempt has ended yet')}"

@@ -11,7 +11,7 @@ _NOT_RESUMED = (
     "after -restore, an import or a migration, the first election waits for every listed server; missing: {}. "
     "With -restore, give each the same file and ca_config; if the `peer` blocks are wrong, move the data directories "
     "away and use `caserver init -restore`. Otherwise, if the data of a server "
-    "is lost, stop all, run `caserver operator recover export` on the others, and `import` on all"
+    "is lost, stop all, run `caserver recover export` on the others, and `caserver recover import` on all"
 )
 _NOTHING_TO_REJOIN = (
     "there is nothing to rejoin: no server of this cluster ever held an entry; "

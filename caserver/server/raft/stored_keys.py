@@ -44,7 +44,7 @@ class StoredKeys(Generic[State]):
             raise Corrupt(
                 f"the data directory holds secrets sealed with key {', '.join(missing)}, which is not among the "
                 f"configured cluster_secret keys ({', '.join(self._held)}): list the former secret behind the new one "
-                "until `caserver operator keyring status` says that it may go"
+                "until `caserver secret` says that it may go"
             )
 
     def hold(self, keys: KeyIDs) -> None:

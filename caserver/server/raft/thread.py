@@ -427,7 +427,7 @@ class RaftThread(Generic[Command, State, Result]):
             _log.warning(
                 "the `peer` blocks differ from the list of servers, which is in force",
                 servers=", ".join(servers),
-                remedy="correct the blocks; change the list with `caserver operator raft add-peer` and `remove-peer`",
+                remedy="correct the blocks; change the list with `caserver cluster add` and `caserver cluster remove`",
             )
 
     async def _listen(self, streams: Streams, *, needed: bool) -> bool:

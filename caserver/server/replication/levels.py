@@ -17,7 +17,7 @@ from caserver.server.state.stored.model import CAState
 CHAIN_LEVEL = 2
 LENIENT_CHAIN_LEVEL = 3
 
-_FINISH = "run `caserver operator upgrade finish`"
+_FINISH = "run `caserver upgrade finish`"
 
 
 def require_level(state: CAState, leadership: Leadership, level: int, feature: str) -> None:

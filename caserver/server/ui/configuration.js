@@ -4,7 +4,7 @@ import { ask, serverTime } from './api.js';
 import { rotationBand } from './charts.js';
 import { $, answer, fill, h, patch, settled } from './dom.js';
 import { seen } from './live.js';
-import { MINUTE, SECOND, advice, count, plural, respelled } from './words.js';
+import { MINUTE, SECOND, count, plural, sentence } from './words.js';
 
 const PATH = '/v1/connect/ca/configuration', REDACTED = '<redacted>';
 const CHANGE_TIMEOUT = 150e3; // longer than that of the server
@@ -84,10 +84,10 @@ function describe({ Faults = [], Warnings = [], Effects = [], Changes = [], Rota
   const changes = Changes.map(({ Key, From, To }) => h('div', null,
     h('dt', null, Key), h('dd', null, h('del', null, String(From || 'default')), ' ', h('ins', null, String(To || 'default')))));
   return [
-    Faults.map((text) => h('p', { class: 'bad' }, respelled(text))),
+    Faults.map((text) => h('p', { class: 'bad' }, text)),
     changes.length > 0 && h('dl', null, changes),
-    Warnings.map((text) => h('p', { class: 'warn' }, advice(text))),
-    Effects.map((text) => h('p', null, advice(text))),
+    Warnings.map((text) => h('p', { class: 'warn' }, sentence(text))),
+    Effects.map((text) => h('p', null, sentence(text))),
     Rotation && describeRotation(Rotation),
   ];
 }
@@ -114,7 +114,7 @@ async function apply() {
       close();
       scrollTo({ top: 0 });
     } else {
-      patch($('plan'), answered.text.split('\n').map((line) => h('p', { class: 'bad' }, respelled(line))));
+      patch($('plan'), answered.text.split('\n').map((line) => h('p', { class: 'bad' }, line)));
     }
   } catch {
     const text = 'The server did not answer. The change may have taken effect: read the configuration before you repeat it.';

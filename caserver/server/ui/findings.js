@@ -3,7 +3,7 @@
 import { serverTime } from './api.js';
 import { fold, h } from './dom.js';
 import { checked } from './live.js';
-import { advice, count, relative, withCode } from './words.js';
+import { count, relative, sentence, withCode } from './words.js';
 
 const UNFOLDED = 3;
 const LABELS = { failure: 'Problem', pending: 'Pending', warning: 'Warning' };
@@ -25,7 +25,7 @@ export function findings(title) {
   if (!report) return null;
   const listed = report.Findings.map(finding);
   const unchecked = report.NotChecked.map(({ Subject, Reason }) =>
-    item({ class: 'warn', 'data-unchecked': Subject }, 'Not checked', advice(`${Subject}: ${Reason}`)));
+    item({ class: 'warn', 'data-unchecked': Subject }, 'Not checked', sentence(`${Subject}: ${Reason}`)));
   if (!listed.length && !unchecked.length) return null;
   if (title !== headline(report)) return fold('all-checks', report.Headline, listed, unchecked);
   const more = listed.splice(UNFOLDED);
@@ -37,7 +37,7 @@ function finding(found) {
   const failsAt = Date.parse(FailsAt);
   const when = FailsAt && ` ${failsAt > serverTime() ? 'Fails' : 'Began to fail'} ${relative(failsAt)}.`;
   return item({ class: tone(found), 'data-code': Code, 'data-severity': Severity }, LABELS[Severity] ?? Severity,
-    withCode(advice(`${Name}: ${Result}`)), when, h('small', null, withCode(advice(Remedy))));
+    withCode(sentence(`${Name}: ${Result}`)), when, h('small', null, withCode(sentence(Remedy))));
 }
 
 const item = (attributes, label, ...content) => h('p', attributes, h('b', null, label), ' ', h('span', null, content));

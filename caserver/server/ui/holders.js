@@ -3,7 +3,7 @@
 import { serverTime } from './api.js';
 import { column, h, table } from './dom.js';
 import { toneOfCode, toneOfSubject } from './findings.js';
-import { advice, relative, sentence, stamp, withCode } from './words.js';
+import { relative, sentence, stamp, withCode } from './words.js';
 
 /** The findings name only the first holders, and count the others that fail. */
 export const toneOf = ({ Service, Holder, IsFailing }) =>
@@ -19,7 +19,7 @@ export function riskOf({ Risk, BreaksAt }) {
 export function explainer() {
   const given = new Set();
   return (holder, subject = '') => {
-    const remedy = holder.Remedy && !given.has(holder.Remedy) && advice(holder.Remedy);
+    const remedy = holder.Remedy && !given.has(holder.Remedy) && sentence(holder.Remedy);
     given.add(holder.Remedy);
     return [h('span', { class: toneOf(holder) }, subject ? `${subject}: ${holder.Problem}.` : sentence(holder.Problem)),
       h('small', null, withCode([riskOf(holder), remedy].filter(Boolean).join(' ')))];

@@ -3,7 +3,7 @@
 import { $, answer, column, fill, h, table } from './dom.js';
 import { toneOfCode } from './findings.js';
 import { seen } from './live.js';
-import { advice, duration, goDuration, relative, stamp, withCode } from './words.js';
+import { duration, goDuration, relative, sentence, stamp, withCode } from './words.js';
 
 const KEYS_MAX = 5;
 const ROLES = { signs: 'signs new JWT-SVIDs', next: 'published, signs next', retired: 'only verifies' };
@@ -23,7 +23,7 @@ export function drawJWT() {
     h('dl', null, settings.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)))),
     table('Keys of JWT-SVIDs', ['Key', 'Use', column('Since', 'n')], issuer.Keys.slice(0, KEYS_MAX).map(row)),
     more > 0 && h('p', { class: 'soft note' }, `Further keys that only verify: ${more}.`),
-    issuer.Warnings.map((text) => h('p', { class: `note ${toneOfCode('JWTIssuerLost')}` }, withCode(advice(text)))),
+    issuer.Warnings.map((text) => h('p', { class: `note ${toneOfCode('JWTIssuerLost')}` }, withCode(sentence(text)))),
   ]);
 }
 

@@ -20,7 +20,7 @@ import { drawServices, startServices } from './services.js';
 import { ended } from './session.js';
 import { drawUpcoming } from './upcoming.js';
 import { verdict } from './verdict.js';
-import { MINUTE, command, respelled, withCode } from './words.js';
+import { MINUTE, command, withCode } from './words.js';
 
 // Section: the part of the API that it shows, and its function
 const SECTIONS = {
@@ -48,7 +48,7 @@ function draw() {
   for (const [id, [part, drawSection]] of Object.entries(SECTIONS)) {
     $(id).hidden = part !== 'roots' && needsLogin();
     if (seen[part]?.data) drawSection();
-    else fill(id, null, h('p', { class: 'soft' }, respelled(seen[part]?.fault || seen.status?.fault || 'Loading')));
+    else fill(id, null, h('p', { class: 'soft' }, seen[part]?.fault || seen.status?.fault || 'Loading'));
   }
 }
 

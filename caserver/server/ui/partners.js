@@ -5,13 +5,13 @@ import { $, answer, column, fill, h, table } from './dom.js';
 import { toneOfCode } from './findings.js';
 import { lastContact } from './holders.js';
 import { seen } from './live.js';
-import { count, date, plural, respelled, some } from './words.js';
+import { count, date, plural, some } from './words.js';
 
 const SHOWN = 15;
 const STALE = 'PartnerBundleStale';
 const BEHIND = 'PartnerBehind';
 const KINDS = { caserver: 'caserver', file: 'bundle from a file' }; // the other profiles are endpoints
-const LIST = 'caserver connect ca partner list', EXPORT = 'caserver connect ca partner export';
+const LIST = 'caserver partners', EXPORT = 'caserver partners export';
 
 const all = () => seen.partners?.data?.Partners ?? [];
 const hasExpired = ({ ExpiresAt }) => Date.parse(ExpiresAt) <= serverTime();
@@ -26,7 +26,7 @@ export function drawPartners() {
   fill('partners',
     answer(count(partners.length), outdated > 0 && h('span', { class: toneOfCode(STALE, BEHIND) }, `${count(outdated)} not up to date`)),
     [table('Partners', columns, partners.slice(0, SHOWN).map(row)), partners.length > SHOWN
-      && h('p', { class: 'soft note' }, h('code', null, respelled(LIST)), ` shows the other ${count(partners.length - SHOWN)}.`)]);
+      && h('p', { class: 'soft note' }, h('code', null, LIST), ` shows the other ${count(partners.length - SHOWN)}.`)]);
 }
 
 function row(partner) {
@@ -34,7 +34,7 @@ function row(partner) {
   const end = ExpiresAt && `${hasExpired(partner) ? 'expired' : 'valid until'} ${date(Date.parse(ExpiresAt))}`;
   return h('tr', null,
     h('th', { scope: 'row' }, TrustDomain, h('small', null, KINDS[Profile] ?? 'SPIFFE bundle endpoint')),
-    h('td', null, state(partner), error && h('p', { class: toneOfCode(STALE) }, 'the last fetch failed', h('small', null, respelled(error))),
+    h('td', null, state(partner), error && h('p', { class: toneOfCode(STALE) }, 'the last fetch failed', h('small', null, error)),
       h('small', { class: hasExpired(partner) && toneOfCode(STALE) }, `We trust ${plural(Roots.length, 'root')} of this partner`, end && `, ${end}`)),
     h('td', { class: 'far' }, some(Services, Services.length) || 'none'),
     h('td', { class: 'n' }, Profile === 'file' ? 'not fetched' : FetchedAt ? lastContact(FetchedAt) : 'unknown'));
@@ -64,5 +64,5 @@ export function partnersInRotation() {
   ].filter(([, partners]) => partners.length);
   if (!groups.length) return null;
   return [groups.map(([title, partners]) => h('p', null, `${title}: ${names(partners)}.`)), others.some(({ Profile }) => Profile === 'file')
-    && h('p', { class: 'soft' }, 'A partner that has our roots in a file needs the output of ', h('code', null, respelled(EXPORT)), '.')];
+    && h('p', { class: 'soft' }, 'A partner that has our roots in a file needs the output of ', h('code', null, EXPORT), '.')];
 }

@@ -6,7 +6,7 @@ import { $, answer, fill, h } from './dom.js';
 import { problemTable } from './holders.js';
 import { hasRevocationRoute, isRevoking, seen } from './live.js';
 import { partnersInRotation } from './partners.js';
-import { SECOND, advice, command, count, duration, plural, withCode } from './words.js';
+import { SECOND, command, count, duration, plural, sentence, withCode } from './words.js';
 
 const CONTINUE = 'caserver revoke -continue';
 const LISTED = 10; // blockers
@@ -38,7 +38,7 @@ export function nextStep({ Finishes, OnHold, Fault, Blockers, Undelivered }) {
   if (OnHold) return ['The revocation is on hold', 'To let the revocation go on, run:', [CONTINUE]];
   if (Finishes === undefined) return ['A revocation is unfinished', ''];
   if (!Finishes) return ['Finish the revocation', 'The revocation goes on only while its command runs. If that has ended, run:', [CONTINUE]];
-  if (Fault) return ['A step of the revocation fails', `${advice(Fault)} The leader tries again by itself.`];
+  if (Fault) return ['A step of the revocation fails', `${sentence(Fault)} The leader tries again by itself.`];
   if (Blockers.Total || Blockers.Unknown || Undelivered.length) {
     return ['The revocation is blocked', 'The leader goes on by itself as soon as nothing below blocks it.'];
   }

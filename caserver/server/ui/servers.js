@@ -4,7 +4,7 @@ import { serverTime } from './api.js';
 import { answer, column, fill, h, table } from './dom.js';
 import { toneOfCode, toneOfSubject } from './findings.js';
 import { seen } from './live.js';
-import { SECOND, advice, duration, goDuration, plural, relative, stamp, withCode } from './words.js';
+import { SECOND, duration, goDuration, plural, relative, sentence, stamp, withCode } from './words.js';
 
 export function drawServers() {
   const { Servers: servers, FailureTolerance: tolerance } = seen.health.data;
@@ -16,7 +16,7 @@ export function drawServers() {
     answer(`${healthy} of ${servers.length} healthy`, leader ? `${leader.Name} is the leader` : 'no leader',
       servers.length > 1 && `tolerates ${plural(tolerance, 'failure')}`, upgrade && `cluster level ${upgrade.Level}`),
     [table('Servers', columns, servers.map((each) => row(each, last))), backups(),
-      upgrade?.Hint && h('p', { class: 'soft' }, withCode(advice(upgrade.Hint)))]);
+      upgrade?.Hint && h('p', { class: 'soft' }, withCode(sentence(upgrade.Hint)))]);
 }
 
 /** Each server writes its own backups; this is about the one that serves the page. */

@@ -8,7 +8,7 @@ import { problemTable } from './holders.js';
 import { load, seen, setPath } from './live.js';
 import { isBlocker } from './revocation.js';
 import { seal } from './seal.js';
-import { count, plural, relative, respelled, some, stamp } from './words.js';
+import { count, plural, relative, some, stamp } from './words.js';
 
 const PAGE = 15;
 const NAMED = 3; // denied services
@@ -66,7 +66,7 @@ function list({ Total: total, Matched: matched, Leaves: leaves, Unknown: unknown
   if (!total) {
     return [
       h('p', null, 'No service has requested a leaf yet. Try one:'),
-      h('p', null, h('code', null, respelled('caserver connect ca leaf web'))),
+      h('p', null, h('code', null, 'caserver cert web')),
     ];
   }
   if (!matched) {

@@ -5,7 +5,7 @@ import { timeAxis, timeline } from './charts.js';
 import { answer, column, fill, h, table } from './dom.js';
 import { toneOfSubject } from './findings.js';
 import { seen } from './live.js';
-import { MINUTE, duration, relative, respelled, stamp } from './words.js';
+import { MINUTE, duration, relative, stamp } from './words.js';
 
 const isDue = (event) => !event.Automatic && Date.parse(event.ActAt) <= serverTime();
 
@@ -24,7 +24,7 @@ export function drawUpcoming() {
 
 function summary(next) {
   if (!next) return answer('All automatic');
-  if (isDue(next)) return answer('Now', respelled(next.Action));
+  if (isDue(next)) return answer('Now', next.Action);
   return answer(duration(Date.parse(next.ActAt) - serverTime()), 'until the next renewal by hand');
 }
 
@@ -35,7 +35,7 @@ function row(event) {
   const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt);
   const tone = toneOfSubject('expiry', event.Subject);
   return h('tr', { class: tone },
-    h('th', { scope: 'row' }, event.Subject, h('small', null, respelled(event.Problem || action(event)))),
+    h('th', { scope: 'row' }, event.Subject, h('small', null, event.Problem || action(event))),
     h('td', { class: 'track' }, timeline(act, end, `${tone} ${event.Automatic ? 'automatic' : 'manual'}`)),
     h('td', { class: 'n' }, isDue(event) ? 'now' : stamp(act),
       h('small', null, end - act > MINUTE ? ['expires ', stamp(end)] : relative(act))));

@@ -10,7 +10,7 @@ import { partnerProblem } from './partners.js';
 import { IS_LOCAL } from './program.js';
 import { nextStep, revocation } from './revocation.js';
 import { ended } from './session.js';
-import { advice, behind, date, relative, respelled, some } from './words.js';
+import { behind, date, relative, sentence, some } from './words.js';
 
 const TONES = { problem: 'bad', healthy: '' }; // any other verdict has the tone of a warning
 const WORKING = ['healthy', 'warning'];
@@ -43,10 +43,10 @@ function compromised(outage) {
   const status = seen.status?.data, roots = status?.Roots.filter(({ DistrustedAt }) => DistrustedAt) ?? [];
   const problem = !status && seen.ready?.data?.Degraded.find(({ Code }) => Code === 'RootDistrusted'); // needs no login
   if (!roots.length && !problem) return null;
-  const todo = problem ? advice(problem.Reason).slice(0, -1) // it ends with the command
+  const todo = problem ? sentence(problem.Reason).slice(0, -1) // it ends with the command
     : `Proxies accept leaves that the compromised key signs. ${behind(status.Rotation)} To remove the root, run:`;
   return [outage?.[0] ?? 'Withdraw the compromised root', `${outage?.[1] ?? ''} ${todo}`,
-    roots.map(({ ID }) => `caserver connect ca withdraw ${ID}`)];
+    roots.map(({ ID }) => `caserver roots withdraw ${ID}`)];
 }
 
 function unreachable() {
@@ -61,7 +61,7 @@ function unreachable() {
 function unready() {
   const { Ready: ready, Degraded: problems } = seen.ready.data;
   const conflict = problems.find(({ Code }) => Code === 'IncompatibleRelease');
-  if (conflict && !ready) return ['This server cannot work with the others', `${respelled(conflict.Reason)}.`];
+  if (conflict && !ready) return ['This server cannot work with the others', `${conflict.Reason}.`];
   if (seen.status?.data?.Leader === '' || problems.some(({ Code }) => Code === 'NoLeader')) {
     return ['No leader', 'Connections between services go on, and cached leaves are still served. '
       + 'New leaves and changes wait until a majority of the servers is connected.'];
@@ -75,7 +75,7 @@ function unjudged() {
   const problems = reasons(seen.ready.data.Degraded); // they need no login, but have no severity
   if (needsLogin()) return [problems ? 'Degraded' : 'This server is ready', `${problems} Log in to see the cluster and its health.`];
   const fault = whyUnjudged();
-  return fault ? ['Unknown: could not check the CA', `${advice(fault)} ${problems}`] : ['Checking', problems];
+  return fault ? ['Unknown: could not check the CA', `${sentence(fault)} ${problems}`] : ['Checking', problems];
 }
 
 function judged(report) {
@@ -86,7 +86,7 @@ function judged(report) {
 function rotating() {
   const rotation = seen.status?.data?.Rotation;
   if (!rotation) return null;
-  if (rotation.Stalled) return ['The rotation is stalled', `${advice(rotation.Stalled)} The old root stays trusted.`];
+  if (rotation.Stalled) return ['The rotation is stalled', `${sentence(rotation.Stalled)} The old root stays trusted.`];
   if (!rotation.CrossSigned && rotation.Moved < rotation.Services) {
     return ['Rotation in progress', 'The new root is not cross-signed. Services reject new leaves until they have fetched it.'];
   }
@@ -97,13 +97,13 @@ function rotating() {
 }
 
 function nextAction() {
-  if (seen.upgrade?.data?.Hint) return advice(seen.upgrade.data.Hint);
+  if (seen.upgrade?.data?.Hint) return sentence(seen.upgrade.data.Hint);
   if (seen.status?.data?.Services === 0) return 'The CA is ready for the first service.';
   if (!seen.forecast?.data) return '';
   const next = seen.forecast.data.Events.find(({ Automatic }) => !Automatic);
   if (!next) return 'All renewals are automatic.';
   const due = Date.parse(next.ActAt);
-  return due > serverTime() ? `The next renewal by hand is due ${relative(due)}.` : advice(next.Action);
+  return due > serverTime() ? `The next renewal by hand is due ${relative(due)}.` : sentence(next.Action);
 }
 
-const reasons = (problems) => [...new Set(problems.map(({ Reason }) => advice(Reason)))].join(' ');
+const reasons = (problems) => [...new Set(problems.map(({ Reason }) => sentence(Reason)))].join(' ');

@@ -2,7 +2,6 @@
 
 import { serverTime } from './api.js';
 import { h, remembered } from './dom.js';
-import { RENAMED, SPELLINGS } from './program.js';
 
 export const SECOND = 1e3, MINUTE = 60 * SECOND, HOUR = 60 * MINUTE, DAY = 24 * HOUR;
 export const MONTH = 30.44 * DAY, YEAR = 365.25 * DAY;
@@ -15,20 +14,11 @@ export const count = (n) => numbers.format(n);
 export const plural = (n, one, more = `${one}s`) => `${count(n)} ${n === 1 ? one : more}`;
 export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.!?]$/.test(text) ? '' : '.'}`;
 
-const QUOTED_OR_COMMAND = new RegExp(`"[^"]*"|${SPELLINGS}`, 'g');
-
-/** Give the commands in a message their short names. The API uses the released spellings. Quoted values are users' text. */
-export const respelled = (message) =>
-  message.replace(QUOTED_OR_COMMAND, (all, full, bare) => (full || bare ? `caserver ${RENAMED[full || bare]}` : all));
-
-/** A message of the API as a sentence. Not for a text that a user has written, such as a description. */
-export const advice = (message) => sentence(respelled(message));
-
 /** Show the commands that stand between backticks in a message as code. */
 export const withCode = (message) => message.split(/`(caserver [^`]*)`/).map((text, i) => (i % 2 ? h('code', null, text) : text));
 
 /** A command in a line of its own; one click selects it. */
-export const command = (line) => h('code', { class: 'command' }, respelled(line));
+export const command = (line) => h('code', { class: 'command' }, line);
 
 const NAMED = 3; // holders
 

@@ -17,10 +17,7 @@ from structlog.testing import capture_logs
 
 from caserver.cli import main
 from caserver.cli.frame.failures import Action, Phrase, worded
-from caserver.cli.wording.printer import Printer, printing_with
-from caserver.cli.wording.references import resolved, translated_remedy
 from caserver.client import Client, ClientError, ClientSettings, UnexpectedResponse
-from caserver.commands import with_short_names
 from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.api.acl_world import MASTER, UNKNOWN, guarded, made_token, put
@@ -28,6 +25,7 @@ from tests.testkit.api.world import World
 from tests.testkit.cli.scripted_answers import EARLIER, LATER, NOW, Capture, answered, host
 from tests.testkit.doubles.screen import screen
 from tests.testkit.doubles.scripted import scripted_server
+from tests.testkit.spellings import with_short_names
 from tests.testkit.waiting import HANG_LIMIT
 
 HOSTILE = "acl host list\x1b[2J\nforged " + "x" * 150
@@ -340,13 +338,6 @@ async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: 
     assert "(caserver tokens delete -id=ID)" in out
 
 
-@pytest.mark.parametrize("name", ["secrets/CONSUL_CACERT", "CONSUL_CACERT.pem", "CONSUL_CACERT/ca", "my-CONSUL_CACERT"])
-def test_a_file_that_is_named_like_a_variable_keeps_its_name(name: str) -> None:
-    text = resolved(worded(ClientError(f"cannot read {name}", "set CONSUL_CACERT.")))
-
-    assert text == f"cannot read {name}\nSet CASERVER_CACERT."
-
-
 def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
     error = UnexpectedResponse(400, "a (b)\nc")
     error.remedy = "ask the leader (ca1) again"
@@ -355,10 +346,17 @@ def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:
     assert text == "a (b)\nc\nAsk the leader (ca1) again"
 
 
-@pytest.mark.parametrize(("also_set", "named"), [({}, "CONSUL"), ({"CASERVER_HTTP_TOKEN": "b"}, "CASERVER")])
-def test_a_message_names_the_variable_whose_value_is_used(also_set: dict[str, str], named: str) -> None:
-    with printing_with(Printer({"CONSUL_HTTP_TOKEN": "a", **also_set})):
-        assert resolved(translated_remedy("unset CONSUL_HTTP_TOKEN")) == f"unset {named}_HTTP_TOKEN"
+@pytest.mark.parametrize("spelling", ["roots", "connect ca roots"])
+@pytest.mark.parametrize("prefixes", [["CONSUL"], ["CASERVER"], ["CASERVER", "CONSUL"]])
+def test_a_message_names_the_variable_whose_value_is_used(spelling: str, prefixes: list[str], capsys: Capture) -> None:
+    environ = {f"{prefix}_HTTP_SSL_VERIFY": "false" for prefix in prefixes}
+    with scripted_server() as server:
+        main(
+            [*spelling.split(), "-ca-file=/dev/null", f"-http-addr={server.address.replace('http:', 'https:')}"],
+            environ,
+        )
+
+    assert f"because {prefixes[0]}_HTTP_SSL_VERIFY is false" in capsys.readouterr().err
 
 
 async def test_a_backup_on_a_stream_keeps_standard_output_free(capsys: Capture) -> None:

@@ -12,7 +12,6 @@ from caserver.cli import main
 from caserver.cli.apply.mesh import read_mesh
 from caserver.cli.manual.help import FORMER
 from caserver.client import ClientSettings
-from caserver.commands import with_short_names
 from caserver.health.codes import CODES, READY_CODES
 from caserver.host.signer import settings as signer_settings
 from caserver.host.workload.settings import read_settings
@@ -22,6 +21,7 @@ from caserver.server.providers.vault.settings import VaultLocal
 from scripts.dev import manual
 from tests.testkit.builders.formats import FORMATS, parse_initial
 from tests.testkit.manual import all_compared, compare, steps
+from tests.testkit.spellings import with_short_names
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = ROOT / "caserver"

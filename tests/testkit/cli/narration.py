@@ -10,7 +10,6 @@ from caserver.cli.printers.colour import plain
 from caserver.cli.released.printer import FrozenPrinter
 from caserver.cli.released.revoke import FrozenRevocationPrinter
 from caserver.cli.wording.printer import printing_with
-from caserver.cli.wording.references import resolved
 
 PLAIN = RevocationPrinter()
 FROZEN = FrozenRevocationPrinter()
@@ -33,6 +32,6 @@ def follow(read, tell, pause, *, skips_away=False, printer=FROZEN):
 def _as_printed(tell):
     def without_marks(line):
         with printing_with(FrozenPrinter({})):
-            tell(plain(resolved(line)))
+            tell(plain(line))
 
     return without_marks

@@ -10,7 +10,6 @@ import pytest
 import caserver
 from caserver.cli import main
 from caserver.cli.released.phrases import PHRASES, PHRASES_OF
-from caserver.cli.wording import references
 from caserver.commands import ROWS
 from tests.testkit.doubles.scripted import scripted_server
 
@@ -22,12 +21,6 @@ NODES = [
 ]
 PLAIN = [(file, node) for file, node in NODES if not file.startswith("released/")]
 DISPATCHER = {"dispatch.py", "frame/verbs.py"}
-SPELLED_BY_HAND = {
-    "manual/overview.py",  # the help of the groups of long spellings
-    "wording/causes.py",  # a remedy in place of that of the client, and translated like it
-    "files/init_texts.py",  # admin.env sets the variables
-    "files/folder_check.py",  # reads admin.env
-}
 # Templates that all spellings print alike. Any other one needs its row in PHRASES.
 ONE_WORDING = {
     "Cannot find the leader",
@@ -86,24 +79,6 @@ def test_no_command_asks_for_its_spelling():
     assert comparing == DISPATCHER
     assert outside_printers == {"dispatch.py", "frame/failures.py", "calls/failover.py"}
     assert not [ast.unparse(call) for call in calls_of("isinstance") if "Printer" in ast.unparse(call)]
-
-
-def test_no_message_spells_a_long_command_or_a_variable_of_consul():
-    docstrings = {node.value for _, node in PLAIN if isinstance(node, ast.Expr)}
-    texts = [
-        (file, node.value)
-        for file, node in PLAIN
-        if isinstance(node, ast.Constant) and isinstance(node.value, str) and node not in docstrings
-    ]
-    spelled = [(file, text) for file, text in texts if references.translated_remedy(text) != text]
-
-    assert [(file, text) for file, text in spelled if file not in SPELLED_BY_HAND] == []
-
-
-def test_every_reference_names_a_row_or_a_variable():
-    for call in calls_of("command_name", "variable_name"):
-        if isinstance(call.args[0], ast.Constant):
-            assert getattr(references, call.func.id)(call.args[0].value)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,8 @@ import caserver.cli
 from caserver.cli import main
 from caserver.cli.frame.flags import UsageError
 from caserver.cli.frame.verbs import VERBS, find
-from caserver.commands import RENAMED, ROWS, with_short_names
+from caserver.commands import RENAMED, ROWS
+from tests.testkit.spellings import with_short_names
 
 NAMES = [row.name for row in ROWS]
 WITHOUT_JSON = {
@@ -62,21 +63,6 @@ def test_no_help_text_has_a_released_spelling_or_a_variable_of_consul() -> None:
     stale = re.compile(r"CONSUL_[A-Z]|[gs]et-config|list-peers|(add|remove)-peer")
 
     assert [name for name, text in texts.items() if with_short_names(text) != text or stale.search(text)] == []
-
-
-@pytest.mark.parametrize(
-    ("message", "translated"),
-    [
-        ("run `caserver acl host list`.", "run `caserver hosts`."),
-        ("see connect ca leaves -root=former", "see caserver services -root=former"),
-        ("give it to `partner add -replace`", "give it to `caserver partners add -replace`"),
-        ("with `remove-peer`", "with `caserver cluster remove`"),
-        ("`snapshot save FILE`", "`caserver backup FILE`"),
-        ("the partner string, a snapshot restore, `agent`", "the partner string, a snapshot restore, `agent`"),
-    ],
-)
-def test_a_message_is_translated_once(message: str, translated: str) -> None:
-    assert with_short_names(message) == with_short_names(translated) == translated
 
 
 def test_a_released_spelling_takes_no_argument_in_place_of_a_flag(capsys: pytest.CaptureFixture[str]) -> None:

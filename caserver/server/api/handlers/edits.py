@@ -1,4 +1,4 @@
-"""Handler for the times of the latest edits, which ``operator review -since`` reads."""
+"""Handler for the times of the latest edits, which ``caserver review -since`` reads."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ def _federate(given: PartnerRequest) -> Federate:
     try:
         found = parse_partner(given.string)
     except ValueError as exc:
-        raise InvalidRequest(f"the text {exc}; copy the whole line of `caserver connect ca partner string`") from None
+        raise InvalidRequest(f"the text {exc}; copy the whole line of `caserver partners string`") from None
     if not all(map(is_server, found.servers)):
         raise InvalidRequest("the partner string has a server that is not HOST:PORT; ask for another one")
     endpoint = Endpoint("caserver", tuple(f"https://{each}" for each in found.servers))

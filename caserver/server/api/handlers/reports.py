@@ -38,7 +38,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
     """
     check_ca(node, call)
     if not (header := report_header(node, node.log.state)):
-        raise Conflict("the servers take no reports yet; see: caserver operator upgrade status")
+        raise Conflict("the servers take no reports yet; see: caserver upgrade")
     # The loop reads the end of a connection one turn after its last request. ``note`` below must know of that end.
     await asyncio.sleep(0)
     report = _read(call)

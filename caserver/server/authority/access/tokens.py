@@ -176,7 +176,7 @@ class Tokens:
         if isinstance(given, bytes) and state.level < SHA256_LEVEL:
             _log.warning(
                 f"ignored acl.tokens.initial_management_sha256: it needs cluster level {SHA256_LEVEL}; "
-                "run `caserver operator upgrade finish` and restart the leader, or use `caserver acl bootstrap`"
+                "run `caserver upgrade finish` and restart the leader, or use `caserver acl bootstrap`"
             )
             return None
         hashed = self._hasher.of_sha256(state, given) if isinstance(given, bytes) else self._hasher.hash(state, given)

@@ -133,12 +133,14 @@ def _remedy(endpoint: Endpoint, refusal: Exception, chain_pem: str) -> str:
     if found.lower() != endpoint.spiffe_id.lower() or isinstance(refusal, tls.OtherServer):
         return f"if the partner confirms that its endpoint is {found}, give that in -endpoint-id"
     if endpoint.ca_pem:
-        return "give the present roots of that trust domain with `partner add -replace -endpoint-ca`"
-    return "if the partner has replaced its roots, give its present bundle with `partner add -replace -bundle`"
+        return "give the present roots of that trust domain with `caserver partners add -replace -endpoint-ca`"
+    return (
+        "if the partner has replaced its roots, give its present bundle with `caserver partners add -replace -bundle`"
+    )
 
 
 def _web_remedy(failure: str, spiffe_id: str) -> str:
-    private = "if it has a private CA, give that with `partner add -endpoint-ca`"
+    private = "if it has a private CA, give that with `caserver partners add -endpoint-ca`"
     other = "give a -url with a name that its certificate has" if "mismatch" in failure else private
     if not spiffe_id:
         return other

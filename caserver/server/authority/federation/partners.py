@@ -235,7 +235,7 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
     if not partner.services:
         yield Note(
             NoteCode.PARTNER_HAS_NO_SERVICE,
-            f"no service gets the bundle yet; run: caserver connect ca partner set -service=NAME {domain}",
+            f"no service gets the bundle yet; run: caserver partners set -service=NAME {domain}",
             partner=domain,
         )
     if end is None or end <= now:
@@ -249,7 +249,7 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
         yield Note(
             NoteCode.PARTNER_HAS_UPSTREAM,
             f"its roots belong to the trust domain {first_few(upstreams)}, which can then sign the identities of {domain}. "
-            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver connect ca partner remove {domain}",
+            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver partners remove {domain}",
             partner=domain,
             upstreams=upstreams,
         )
@@ -258,7 +258,7 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
     if partner.remote is not None and partner.remote.confirmed is None:
         yield Note(
             NoteCode.PARTNER_DOES_NOT_TRUST_YET,
-            "it does not trust this cluster yet; give it the output of: caserver connect ca partner string",
+            "it does not trust this cluster yet; give it the output of: caserver partners string",
             partner=domain,
         )
     theirs = {*map(public_key_der, roots)}

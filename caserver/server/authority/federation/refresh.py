@@ -56,7 +56,7 @@ def _last_end(roots: tuple[bytes, ...]) -> int | None:
 
 @lru_cache(maxsize=2 * PARTNERS_MAX)
 def _foreign_root(roots: tuple[bytes, ...], domain: str) -> str:
-    """Name a root that `partner add` would leave out. Earlier releases stored it, and the partner may depend on it."""
+    """Name a root that `caserver partners add` would leave out. Earlier releases stored it, and the partner may depend on it."""
     return next(iter(own_roots(roots, Owner(domain))[1]), "")
 
 
@@ -105,7 +105,7 @@ class Refresh:
             for code, reason in reasons:
                 if reason:
                     found.setdefault(code, []).append(f"{partner.trust_domain}: {reason}")
-        hidden = "see: caserver connect ca partner list"
+        hidden = "see: caserver partners"
         return tuple((code, "; ".join(each) if named else hidden) for code, each in found.items())
 
     def _staleness(self, partner: Partner) -> str:

@@ -79,8 +79,8 @@ def with_claims(state: CAState, host: Host, names: Names, now: int) -> Host:
     claims = _merged(former, names, split, HOST_NAMES_MAX)
     if claims and host.uses:
         raise InvalidRequest(
-            "a join token for several hosts has no names; give them to each host with `caserver acl host update`, "
-            "or to all with `caserver connect ca service set`"
+            "a join token for several hosts has no names; give them to each host with `caserver hosts update`, "
+            "or to all with `caserver services set`"
         )
     _check(state, claims, host.claims or (), host.id, now)
     return replace(host, claims=claims or UNSET)
@@ -91,7 +91,7 @@ def require_claims_allowed(state: CAState, rules: NameRules) -> None:
     if not state.grants or rules == (present := NameRules.in_force(state)):
         return
     if faults := _faults(rules, (each for each in all_claims(state) if not present.fault(each[0]))):
-        remedy = "remove these names first, with `caserver connect ca service set` or `caserver acl host update`"
+        remedy = "remove these names first, with `caserver services set` or `caserver hosts update`"
         raise InvalidConfig("\n".join([f"the change would take granted names away; {remedy}", *faults]))
 
 

@@ -149,8 +149,8 @@ def _refuse_pattern(state: CAState, service: str) -> None:
     """Refuse a name with a star that has no leaf, unless it has a grant."""
     if "*" in service and service not in grants_of(state).services and not _key_type(state, service):
         raise InvalidRequest(
-            "name one service, no pattern. For all services, `caserver connect ca update` sets names and lifetime, "
-            "and `caserver connect ca rotate` replaces the keys"
+            "name one service, no pattern. For all services, `caserver config set` sets names and lifetime, "
+            "and `caserver rotate` replaces the keys"
         )
 
 
@@ -175,7 +175,7 @@ def _warnings(
     if service in state.denied:
         yield Note(
             NoteCode.SERVICE_DENIED,
-            f"{service} is denied, so it gets no new leaf before: caserver connect ca allow {last_argument(service)}",
+            f"{service} is denied, so it gets no new leaf before: caserver services allow {last_argument(service)}",
             service=service,
         )
     if ends is None:
@@ -187,8 +187,7 @@ def _warnings(
     elif isinstance(request, RenewLeaves):
         yield Note(
             NoteCode.FORMER_KEYS_STAY_VALID,
-            f"the former keys work until {format_time(ends)}; if one was stolen, run `caserver connect ca revoke` "
-            "with -service",
+            f"the former keys work until {format_time(ends)}; if one was stolen, run `caserver revoke` with -service",
             until=format_time(ends),
         )
     elif lost := [each.name for each in former.claims if each not in grant.claims]:

@@ -56,9 +56,7 @@ def wrong_port(
     if port == right or parts.path.strip("/") or host not in {each.lower().removesuffix(".") for each in names}:
         return NO_NOTE
     address = f"[{host}]" if ":" in host else host
-    remedy = (
-        f"run `caserver connect ca jwt-issuer enable -url=https://{address}:{https}`" if https else "set ports.https"
-    )
+    remedy = f"run `caserver jwt-issuer enable -url=https://{address}:{https}`" if https else "set ports.https"
     return Note(
         NoteCode.ISSUER_PORT_WRONG,
         f"the servers do not answer {parts.scheme.upper()} at port {port}, so verifiers get no keys from {url}; unless a "

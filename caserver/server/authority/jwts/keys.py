@@ -36,7 +36,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import NONCE_BYTES
 
 PUBLISHED_FOR = 300  # seconds before a key signs: five refresh hints (SPIFFE Federation 4.1)
-OFF = "JWT-SVIDs are off; to turn them on, run: caserver connect ca jwt-issuer enable"
+OFF = "JWT-SVIDs are off; to turn them on, run: caserver jwt-issuer enable"
 _CHECK_EVERY, _RETRY = 60.0, 2.0  # seconds
 _SKEW = 60  # seconds by which a time in the state may be ahead without a wrong clock
 _KEY_TYPES = {"ES256": ("ec", 256), "RS256": ("rsa", 2048)}

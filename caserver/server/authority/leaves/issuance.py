@@ -448,7 +448,7 @@ class Issuance:
         if issuer.not_before > now:
             raise Unavailable(
                 f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
-                "correct the clock of this server; if it is right, run: caserver connect ca doctor"
+                "correct the clock of this server; if it is right, run: caserver doctor"
             )
         keys = [each.public_key for each in wanted]
         batch = LeafBatch(

@@ -61,7 +61,7 @@ def problems(found: Sequence[Streak], acl: ACLState | None) -> tuple[tuple[str, 
     if not found:
         return ()
     if acl is None:
-        return (("CallerAtLimit", "a caller stays at the signing limit; caserver connect ca doctor names it"),)
+        return (("CallerAtLimit", "a caller stays at the signing limit; caserver doctor names it"),)
     named = [
         f"{_title(acl, each.caller)} has been at the signing limit for {each.refused_at - each.since:.0f} s "
         f"and got {each.leaves} leaves"

@@ -62,7 +62,7 @@ class Presence:
         if host := state.acl.host_of(principal):
             raise Conflict(
                 "this machine is a host, so nothing was barred. If it was stolen, run: "
-                f"caserver connect ca revoke -host={host.name or host.id}"
+                f"caserver revoke -host={host.name or host.id}"
             )
         require_room_for_bar(state, "first readmit machines that no longer exist")
         return AddBar(caller.request_id, self._writes.now, principal)

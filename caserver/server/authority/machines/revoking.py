@@ -35,7 +35,7 @@ def new_bar(state: CAState, stolen: Stolen) -> Stolen | None:
     if host := state.acl.host_of(stolen.login):
         raise InvalidRequest(
             "the machine of this token has joined as a host since; nothing has changed. This command bars it, and ends its "
-            f"tokens: caserver connect ca revoke -host={host.name or host.id}"
+            f"tokens: caserver revoke -host={host.name or host.id}"
         )
     return None if is_barred(state, stolen.login) else replace(stolen, bars_login=True)
 
@@ -80,7 +80,7 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[Note]:
             Note(
                 NoteCode.HOST_CAN_LOG_IN,
                 f"{_FROM_LOGIN} of the host {host_title(host) if host else token.subject}, which can log in again with its key. "
-                f"If the thief has that key, run: caserver connect ca revoke -host={token.subject}",
+                f"If the thief has that key, run: caserver revoke -host={token.subject}",
                 host=token.subject,
             )
         ]
@@ -131,13 +131,11 @@ def _remedy(state: CAState, stolen: Stolen, login: Principal) -> str:
             "A JWT without a subject cannot be barred, so change the binding rule, and revoke the token of a new login"
         )
     if state.level < MACHINES_LEVEL:
-        return (
-            "To bar that subject, first run `caserver operator upgrade finish`; then revoke one of its tokens with -bar"
-        )
+        return "To bar that subject, first run `caserver upgrade finish`; then revoke one of its tokens with -bar"
     scope = ", also for its honest users, because a subject may be a whole role" if login.claim == SUBJECT_CLAIM else ""
     return (
         "A revocation also waits for each of its holders, and one may be the thief. "
-        f"To bar that subject{scope}, run: caserver connect ca revoke -accessor-id={stolen.id} -bar"
+        f"To bar that subject{scope}, run: caserver revoke -accessor-id={stolen.id} -bar"
     )
 
 

@@ -192,7 +192,7 @@ def warnings(result: TrialResult, consent: Consent, *, is_rotation: bool = False
     """Name the services that the operator lets break, and the names that were not needed."""
     refusing = {each.service for each in result.refusing}
     if refusing:
-        back = "run `caserver connect ca undo`" if is_rotation else "set the former key type"
+        back = "run `caserver rotate undo`" if is_rotation else "set the former key type"
         yield Note(
             NoteCode.SERVICES_REFUSE_TRIAL,
             f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}",

@@ -50,7 +50,7 @@ def require_not_barred(
     # A root from a snapshot of Consul waits for its provider. No key here could cross-sign another one.
     for root in (each for each in state.roots if not each.active and each.rotated_out_at is None):
         if root_pem is None or describe((*chain, root_pem)[0]).id != root.id:
-            remedy = "set the configuration of the provider that has it with `caserver connect ca set-config`"
+            remedy = "set the configuration of the provider that has it with `caserver config replace`"
             raise InvalidConfig(f"the provider does not have Consul's root {root.id} as its default; {remedy}")
         if not all(state.root(describe(each).id) for each in chain):  # OpenSSL would not get beyond Consul's root
             remedy = "start again from a snapshot of Consul 1.12 or later"

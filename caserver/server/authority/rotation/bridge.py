@@ -89,7 +89,7 @@ def bridge(
         return plain
     if refusal is None:
         return found
-    command = f"and run `caserver connect ca rotate -force-without-cross-signing`, then distrust {distrusts}"
+    command = f"and run `caserver rotate -force-without-cross-signing`, then distrust {distrusts}"
     raise InvalidConfig(f"{refusal}, or accept that {command if distrusts else f'with {_FORCE}'}")
 
 
@@ -159,7 +159,7 @@ def _require_begun(state: CAState, active: CARoot, new: Lineage, now: int) -> No
     """Refuse a new root that the active one cannot cross-sign yet, while proxies may depend on a former one."""
     is_early = lineage(active).usable_from > now
     if is_early and not state.root(new.root_id) and any(not each.active for each in linked_roots(state, now)):
-        remedy = f"if the clocks are right, run `caserver connect ca undo` first, or rotate with {_FORCE}"
+        remedy = f"if the clocks are right, run `caserver rotate undo` first, or rotate with {_FORCE}"
         raise InvalidConfig(f"{_unusable(active, now)}; {remedy}")
 
 

@@ -317,12 +317,12 @@ def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: boo
         if active := next((other for other in vouchers if other.active), None):
             raise InvalidConfig(
                 f"the active root {active.id} has cross-signed the root {each.id}, so proxies would still accept its "
-                "leaves; run first: caserver connect ca rotate"
+                "leaves; run first: caserver rotate"
             )
         twins = _with_key_of(state, each) if each.distrusted_at is not None or (is_compromised and each is root) else []
         if active := next((other for other in twins if other.active), None):
             raise InvalidConfig(
-                f"the active root {active.id} has the same key; run first: caserver connect ca distrust {active.id}"
+                f"the active root {active.id} has the same key; run first: caserver roots distrust {active.id}"
             )
         gone += [other for other in state.roots if other in (*vouchers, *twins) and other not in gone]
     return gone
@@ -364,7 +364,7 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     found = [
         Note(
             NoteCode.WITHDRAWAL_NEEDED,
-            f"proxies accept leaves that the compromised key signs until you run: caserver connect ca withdraw {root.id}",
+            f"proxies accept leaves that the compromised key signs until you run: caserver roots withdraw {root.id}",
             root=root.id,
         )
     ]
@@ -404,7 +404,7 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     found += [
         Note(
             NoteCode.ROOT_HAS_SAME_KEY,
-            f"the root {each.id} has the same key; run also: caserver connect ca distrust {each.id}",
+            f"the root {each.id} has the same key; run also: caserver roots distrust {each.id}",
             root=each.id,
         )
         for each in _with_key_of(state, root)
@@ -420,7 +420,7 @@ def _backup_advice(state: CAState) -> Note:
             f"at cluster level {state.level}, an older backup or a configuration with that key "
             "brings the compromised root back"
         )
-    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver snapshot save FILE")
+    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver backup FILE")
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
@@ -443,7 +443,7 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
             hint += "; if a restore removed it, distrust and withdraw the restored root, which may have cross-signed it"
         raise InvalidConfig(f'there is no root "{root_id[:64]}"; {hint}')
     if root.active:
-        raise InvalidConfig(f"the root {root.id} is active; run first: caserver connect ca distrust {root.id}")
+        raise InvalidConfig(f"the root {root.id} is active; run first: caserver roots distrust {root.id}")
     return root
 
 
@@ -496,7 +496,7 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
             Note(
                 NoteCode.HOLDERS_ACCEPT_COMPROMISED_KEY,
                 "these holders may still accept the compromised key, until they fetch the roots again; "
-                "to follow them, run: caserver connect ca leaves -root=former",
+                "to follow them, run: caserver services -root=former",
             )
         )
     if doubt := census.doubt(gone):
@@ -541,7 +541,7 @@ def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence
         return (
             Note(
                 NoteCode.POD_CHAINS_NEED_DISTRUST,
-                f"{_CHAINED}; so that they get other chains, run first: caserver connect ca distrust {gone[0]}",
+                f"{_CHAINED}; so that they get other chains, run first: caserver roots distrust {gone[0]}",
                 root=gone[0],
             ),
         )

@@ -113,9 +113,9 @@ def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     if stored.settings.has_intermediate:
         return
     if state.active_root is not None and lineage(state.active_root).given:
-        remedy = "have the output of `caserver connect ca csr` signed, then run: caserver connect ca install-chain FILE"
+        remedy = "have the output of `caserver roots csr` signed, then run: caserver roots install-chain FILE"
         raise InvalidConfig(f"only the owner of the root can renew the intermediate; {remedy}")
-    remedy = "for a new key, run: caserver connect ca rotate"
+    remedy = "for a new key, run: caserver rotate"
     raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
 
 
@@ -150,5 +150,5 @@ def _key_and_chain(
         else "there is no CSR: it was used, discarded or never made"
     )
     raise InvalidConfig(
-        f"{problem}; have the output of `caserver connect ca csr` signed, and give that certificate with its chain"
+        f"{problem}; have the output of `caserver roots csr` signed, and give that certificate with its chain"
     )

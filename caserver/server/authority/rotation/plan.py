@@ -338,7 +338,7 @@ def _check(
         key, value = wanted.settings.root_setting
         remedy = f"create another root there and make it the default issuer, or set another {key}"
         if inspection.chain:
-            remedy += "; for another intermediate below the same root, run: caserver connect ca renew-intermediate"
+            remedy += "; for another intermediate below the same root, run: caserver roots renew-intermediate"
         raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
     if effect is Effect.ROTATE or not wanted.custody.own or inspection.chain or _key(wanted) == _key(stored):
         return
@@ -346,7 +346,7 @@ def _check(
     if _key(wanted) != present:
         problem = f"{_key(wanted)} does not fit your own root, whose key is {present}"
         settings = f"RootCert and {wanted.custody.key_setting}"
-        remedy = f"give another {settings}, or run `caserver connect ca rotate` first to generate a root"
+        remedy = f"give another {settings}, or run `caserver rotate` first to generate a root"
         raise InvalidConfig(fault_text([Fault("Config.PrivateKeyType", problem, remedy)]))
 
 
@@ -438,7 +438,7 @@ def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> 
     if new.custody.is_in_device and state.pending_key and not state.pending_key.key_name:
         yield Note(
             NoteCode.CSR_KEY_OUTSIDE_DEVICE,
-            "the key of the waiting CSR is not in the device; to erase it, run: caserver connect ca csr -discard",
+            "the key of the waiting CSR is not in the device; to erase it, run: caserver roots csr -discard",
         )
 
 
@@ -451,7 +451,7 @@ def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -
         or now < latest_rotation(former)
     ):
         return ()
-    remedy = "to keep it, run first: caserver connect ca update AutoRotate=false"
+    remedy = "to keep it, run first: caserver config set AutoRotate=false"
     return (
         Note(
             NoteCode.ROOT_ROTATES_AT_ONCE,

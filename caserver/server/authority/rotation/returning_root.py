@@ -25,7 +25,7 @@ from caserver.server.state.machine.removals import ROOTS_LEVEL, barred_roots
 from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, RootID
 from caserver.server.state.views.held_keys import held_below, key_of
 
-_COMMAND = "caserver connect ca install-chain -allow-withdrawn-root"
+_COMMAND = "caserver roots install-chain -allow-withdrawn-root"
 
 
 class Terms(Struct, frozen=True):
@@ -112,7 +112,7 @@ def returning_roots(state: CAState, root_pem: str | None, chain: Sequence[str], 
     if terms.never or now <= terms.after:
         raise InvalidConfig(f"{name} is barred; {way_to_return(state, root_pem, chain)}")
     for root in (each for each in state.roots if each.id in terms.root_ids and each.distrusted_at is not None):
-        raise InvalidConfig(f"{name} is distrusted and still listed; run first: caserver connect ca withdraw {root.id}")
+        raise InvalidConfig(f"{name} is distrusted and still listed; run first: caserver roots withdraw {root.id}")
     if (begins := describe(chain[0]).not_before) <= terms.after:
         raise InvalidConfig(
             f"the new intermediate begins at {format_time(begins)}, but a former one below {name} is valid until "

@@ -88,7 +88,7 @@ _PAUSE_BLOCKED = 4.0
 _PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue the revocation
 _PAUSE_SHARE = 0.04
 _LOOK_WAIT = 3.0  # seconds that a reader waits for the first look at a step
-_ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver connect ca revoke -continue"
+_ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver revoke -continue"
 _ALLOWED = {  # by the last step of a request
     RevocationStep.ROTATE: {Move.END},
     RevocationStep.SHORTEN: {Move.SHORTEN, Move.END},
@@ -480,6 +480,6 @@ def _described(state: CAState, step: Step, plan: Plan) -> Note:
 def _new_file(partner: str) -> Note:
     text = (
         f"the trust bundle has changed since you last gave -delivered={partner}, so the flag does not count this time; when that "
-        "partner has the present output of `caserver connect ca partner export`, give it again"
+        "partner has the present output of `caserver partners export`, give it again"
     )
     return Note(NoteCode.DELIVERY_OUTDATED, text, partner=partner)

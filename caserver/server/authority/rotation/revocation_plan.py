@@ -36,7 +36,7 @@ from caserver.server.state.views.lifecycle import is_replaceable
 from caserver.server.state.views.partner_views import reader_warnings, revocation_warnings
 
 _SHOWN_MAX = 64  # characters of an unknown name
-_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver connect ca revoke -service=NAME"
+_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver revoke -service=NAME"
 _BAR_NAME = "\nIf a restore has removed it, also keep playbooks from inviting it: caserver barred add -host-name=NAME"
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = Note(
@@ -103,8 +103,8 @@ def _refuse_namesake(state: CAState, former: Stolen | None, found: Stolen) -> No
     if course and host and host.create_index < course.ended_index:
         raise Conflict(
             f"the revocation of the {former} has finished, and another host has taken its name meanwhile; nothing has changed. "
-            "For the result, run `caserver connect ca revoke -continue`. If the new host was stolen, too, run: "
-            f"caserver connect ca revoke -host={host.id}"
+            "For the result, run `caserver revoke -continue`. If the new host was stolen, too, run: "
+            f"caserver revoke -host={host.id}"
         )
 
 
@@ -124,11 +124,11 @@ def _known(state: CAState, wanted: Stolen, now: int) -> Stolen:
     if wanted.kind == "host" and not (name in removals.hosts and state.acl.host(name) is None):
         return _joined_host(state, name)
     if wanted.kind == "host" and any(each.joined_with == name for each in state.acl.hosts.values()):
-        raise InvalidRequest("this was a join token; revoke each of its stolen hosts: see `caserver acl host list`")
+        raise InvalidRequest("this was a join token; revoke each of its stolen hosts: see `caserver hosts`")
     if wanted.kind == "token" and name not in state.acl.tokens and name not in (removals.tokens or ()):
-        raise InvalidRequest(f"no token has this accessor ID; see `caserver acl token list`; {_BY_SERVICE}")
+        raise InvalidRequest(f"no token has this accessor ID; see `caserver tokens`; {_BY_SERVICE}")
     if wanted.kind == "service" and not _is_service(state, name, now):
-        fault = f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver connect ca leaves`'
+        fault = f'the service "{name[:_SHOWN_MAX]}" has no live leaf, host or token; see `caserver services`'
         raise InvalidRequest(f"{fault}. {_AFTER_RESTORE}" if state.restored_index else fault)
     return with_login(state, wanted)
 
@@ -140,7 +140,7 @@ def _joined_host(state: CAState, name: str) -> Stolen:
         may_be_lost = state.restored_index and state.level >= NAME_BARS_LEVEL
         raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}{_BAR_NAME if may_be_lost else ''}") from exc
     if host.expires_at is not None:
-        raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver acl host delete -id={host.id}")
+        raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver hosts delete -id={host.id}")
     return Stolen("host", host.id, host.name or "")
 
 
@@ -181,11 +181,11 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
 def obstacle(state: CAState, going: list[CARoot]) -> str:
     """Return why no step may be taken: it would bar a root that only an operator may give up. Empty if there is none."""
     for root in (each for each in going if _must_stay(state, each)):
-        rotate = "caserver connect ca rotate, and then " if any(each.active for each in going) else ""
+        rotate = "caserver rotate, and then " if any(each.active for each in going) else ""
         return (
             f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
             f"it. The revocation stays unfinished until caserver removes that root. To give it up now, run: "
-            f"{rotate}caserver connect ca withdraw {root.id}"
+            f"{rotate}caserver roots withdraw {root.id}"
         )
     return ""
 
@@ -276,7 +276,7 @@ def later_deletions(state: CAState, census: Census) -> list[Note]:
         Note(
             NoteCode.LATER_DELETIONS,
             f"hosts or tokens that were deleted after this revocation began keep valid leaves: {len(names)}. If any of them was "
-            f"stolen, end them all with: caserver connect ca revoke {names[0]}",
+            f"stolen, end them all with: caserver revoke {names[0]}",
             count=len(names),
             flags=names,
         )
@@ -319,7 +319,7 @@ def other_ways(state: CAState, stolen: Stolen) -> list[Note]:
             Note(
                 NoteCode.JOIN_TOKEN_STAYS,
                 f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
-                f"`caserver acl host delete -id={each.id}`, and revoke the hosts of that group that you do not know",
+                f"`caserver hosts delete -id={each.id}`, and revoke the hosts of that group that you do not know",
                 id=each.id,
             )
             for each in left
@@ -358,7 +358,7 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
         return found + [
             Note(
                 NoteCode.FORMER_HOST_KEY_WORKS,
-                f"this machine has joined before, and its former key still works; run also: caserver connect ca revoke -host={old}",
+                f"this machine has joined before, and its former key still works; run also: caserver revoke -host={old}",
                 host=old,
             )
             for old, new in sorted(successors(state.acl).items())
@@ -414,7 +414,7 @@ def _group_warnings(group: list[Host]) -> list[Note]:
             Note(
                 NoteCode.HOSTS_SHARE_JOIN_TOKEN,
                 f"other hosts with the same join token: {others}. The thief may have joined some of them; "
-                "look for them with `caserver acl host list`, and revoke them, too",
+                "look for them with `caserver hosts`, and revoke them, too",
                 count=others,
             )
         )

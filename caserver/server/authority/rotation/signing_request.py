@@ -105,7 +105,7 @@ class SigningRequest:
         if wanted.effective.wants_mldsa:
             raise InvalidConfig(
                 "a CSR needs an EC or RSA key, because caserver uses ML-DSA only in roots that it generates; first run: "
-                "caserver connect ca update PrivateKeyType=ec PrivateKeyBits=256"
+                "caserver config set PrivateKeyType=ec PrivateKeyBits=256"
             )
         if wanted.custody.is_in_device:
             name = new_key_name(wanted.provider, state.cluster_id or "", self._entropy.bytes(8))
@@ -167,6 +167,6 @@ def _require_right_place(state: CAState, pending: PendingKey) -> None:
     """Refuse to hand out a CSR whose chain would take the CA out of its device."""
     if not pending.key_name and state.active_root is not None and state.active_root.custody.is_in_device:
         raise Conflict(
-            "the key of the waiting CSR is not in the device. To get one that is, run `caserver connect ca csr -discard` "
+            "the key of the waiting CSR is not in the device. To get one that is, run `caserver roots csr -discard` "
             "first; install-chain still takes a certificate for the waiting one, and then leaves the device"
         )

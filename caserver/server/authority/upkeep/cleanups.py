@@ -185,7 +185,7 @@ class Cleanups:
         if cleanup is None:
             raise NotFound(
                 f'no cleanup "{request.cleanup_id[:64]}" is pending: it was done, was abandoned or never existed; '
-                "`caserver connect ca cleanup list` shows the pending ones"
+                "`caserver cleanups` shows the pending ones"
             )
         described = self._described(state, cleanup, {})
         command = EndCleanup(
@@ -234,7 +234,7 @@ class Cleanups:
         return sorted(failed, key=lambda each: -self._backoffs[each.id].lasted)
 
     def _reason(self, cleanup: PendingCleanup) -> str:
-        remedy = f"to abandon it, run `caserver connect ca cleanup forget {cleanup.id}`"
+        remedy = f"to abandon it, run `caserver cleanups forget {cleanup.id}`"
         return f"cleanup {cleanup.id} failed and will be retried: {self._error(cleanup)}; {remedy}"
 
     def _error(self, cleanup: PendingCleanup) -> str:

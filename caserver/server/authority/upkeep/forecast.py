@@ -111,13 +111,13 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: 
             subject, "Replace it by a new root", at, expires, automatic=True, problem=problem, kind=ExpiryKind.ROOT
         )
     if is_replaceable(state):
-        action = "Rotate the root: caserver connect ca rotate"
+        action = "Rotate the root: caserver rotate"
     elif not root.custody.has_top_key:
         provider = root.provider.capitalize()
-        action = f"Make another root the default issuer in {provider}, then run: caserver connect ca rotate"
+        action = f"Make another root the default issuer in {provider}, then run: caserver rotate"
     else:
         key = "KeyLabel=LABEL" if root.custody.is_in_device else "PrivateKey=@FILE"
-        action = f"Replace your root: caserver connect ca update {key} RootCert=@FILE"
+        action = f"Replace your root: caserver config set {key} RootCert=@FILE"
     # Later, the old root could not cross-sign the new one for long enough.
     latest = expires - min(link_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)
@@ -128,10 +128,10 @@ def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
     """Yield an external root, and the chain below it unless that ends with the root."""
 
     def expiry(kind: ExpiryKind, subject: str, below: str, starts: int, ends: int) -> Expiry:
-        action = f"Have the output of `caserver connect ca csr` signed{below}, then run: caserver connect ca install-chain FILE"
+        action = f"Have the output of `caserver roots csr` signed{below}, then run: caserver roots install-chain FILE"
         if root.custody.is_at_provider:
-            command = "rotate" if below else "renew-intermediate"
-            action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver connect ca {command}"
+            command = "rotate" if below else "roots renew-intermediate"
+            action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver {command}"
         act_at = ends - min(max(EXTERNAL_LEAD, link_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
         return Expiry(
             subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2, kind=kind
@@ -196,4 +196,4 @@ def _last_third(not_before: int, not_after: int) -> int:
 def _replacement(health: Health) -> str:
     if health.token_file:
         return f"Write a new token into {health.token_file} on the leader"
-    return "Replace the token: caserver connect ca update Token=@FILE"
+    return "Replace the token: caserver config set Token=@FILE"

@@ -14,8 +14,6 @@ from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lifecycle import is_replaceable
 from caserver.server.state.views.lineage import lineage
 
-_CA = "caserver connect ca"
-
 
 class _Repair(NamedTuple):
     advice: str
@@ -27,7 +25,7 @@ class _Repair(NamedTuple):
 
 
 def _run(words: str) -> _Repair:
-    return _Repair(f"run: {_CA} {words}", f"{_CA} {words}")
+    return _Repair(f"run: caserver {words}", f"caserver {words}")
 
 
 def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> list[Problem]:
@@ -39,7 +37,7 @@ def validity_problems(state: CAState, now: int, *, is_clock_trusted: bool) -> li
     intermediate = f"the intermediate below the root {active.id}"
     if active.not_after <= now:
         may_rotate = is_clock_trusted and is_replaceable(state)  # other roots need a successor from their owner
-        repair = f"; if the clocks of the servers are right, run: {_CA} rotate" if may_rotate else ""
+        repair = "; if the clocks of the servers are right, run: caserver rotate" if may_rotate else ""
         return [("CARootExpired", f"{root} has expired; no leaf can be signed{repair}")]
     if lineage(active).usable_until <= now:
         return [("CAChainExpired", f"{intermediate} has expired; no leaf can be signed")]
@@ -58,12 +56,12 @@ def _early_rotation(state: CAState, active: CARoot, now: int) -> list[Problem]:
         return []
     former = way_back(state, now)
     if former is not None and former.custody.has_top_key:
-        repair = _Repair(f"run: {_CA} undo; then repeat the change")
+        repair = _Repair("run: caserver rotate undo; then repeat the change")
     elif active.custody.is_replaceable:
         repair = _run("rotate")
     else:
         repair = _Repair(
-            f"change to the former or another root, and back; for each, run: {_CA} set-config -config-file=FILE"
+            "change to the former or another root, and back; for each, run: caserver config replace -config-file=FILE"
         )
     fault = (
         f"the root {active.id} was activated at {format_time(active.activated_at)}; until then former roots stay listed, "
@@ -74,12 +72,12 @@ def _early_rotation(state: CAState, active: CARoot, now: int) -> list[Problem]:
 
 def _repair(state: CAState, active: CARoot, now: int) -> _Repair:
     if lineage(active).usable_from <= now:
-        return _run("renew-intermediate")
+        return _run("roots renew-intermediate")
     if active.not_before <= now and active.custody.has_top_key:
-        return _Repair(f"have the output of `{_CA} csr` signed, then run: {_CA} install-chain FILE")
+        return _Repair("have the output of `caserver roots csr` signed, then run: caserver roots install-chain FILE")
     if (former := way_back(state, now)) is not None and former.custody.has_top_key:
-        return _run("undo")
+        return _run("rotate undo")
     if active.custody.has_top_key:
         return _run("rotate -force-without-cross-signing")
     content = "a valid root of the provider, and ForceWithoutCrossSigning = true"
-    return _Repair(f"write a configuration with {content}; then run: {_CA} set-config -config-file=FILE")
+    return _Repair(f"write a configuration with {content}; then run: caserver config replace -config-file=FILE")

@@ -105,11 +105,11 @@ class HealthCheck:
         """Return cause and remedy. ``is_kept``: the issuer in use still exists, with its key."""
         default = f"the default issuer of {self.root.path}"
         active = f"the active root {describe(self.chain.root).id}"
-        rotate = f"`caserver connect ca rotate{'' if is_kept else ' -force-without-cross-signing'}`"
+        rotate = f"`caserver rotate{'' if is_kept else ' -force-without-cross-signing'}`"
         if self.chain.intermediates:
             return (
                 f"{default} is not the one in use{'' if is_kept else ', which is gone'}: "
-                f"run `caserver connect ca renew-intermediate` if it is below {active}, otherwise {rotate}"
+                f"run `caserver roots renew-intermediate` if it is below {active}, otherwise {rotate}"
             )
         if is_kept:
             return (

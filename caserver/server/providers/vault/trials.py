@@ -75,7 +75,7 @@ class VaultTrials:
                 return str(exc)
             return (
                 f"{exc.detail}\nif the role {self._role_path} or its issuer was changed or deleted, "
-                "replace both: run `caserver connect ca renew-intermediate`"
+                "replace both: run `caserver roots renew-intermediate`"
             )
         return ""
 

@@ -37,18 +37,18 @@ from caserver.server.raft.storage.snapshot_file import SNAPSHOT_MAGIC, Snapshot,
 
 FORMAT = 3
 CHANGED_FORMAT = 4  # with ``since`` or ``removed``, which release 0.1.0 would drop before it refuses the log
-MIGRATED = "-migrated"  # ends a generation that `operator migrate` began
+MIGRATED = "-migrated"  # ends a generation that `caserver migrate` began
 _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
     "if it ever had other servers, give it a `peer` block for a running one, empty data_dir and start with -rejoin; "
     "otherwise restore data_dir from a backup; or, if a new CA may replace the lost one, empty it and start without -rejoin"
 )
 REMOVED = (
-    "this server was removed from its cluster by `caserver operator raft remove-peer`: shut it down. To add it again, "
+    "this server was removed from its cluster by `caserver cluster remove`: shut it down. To add it again, "
     "first give it a `peer` block of a running server and join_existing = true, or it may create a second CA; then move "
-    "the files of its data directory away, start it, and run `caserver operator raft add-peer`"
+    "the files of its data directory away, start it, and run `caserver cluster add`"
 )
 _REMEDY_MIGRATE = (
-    "stop all servers, and run `caserver operator migrate -config-file=FILE` once on each. Do not migrate if this server "
+    "stop all servers, and run `caserver migrate -config-file=FILE` once on each. Do not migrate if this server "
     "already ran a later release and you did not go back: then somebody has replaced its files"
 )
 
@@ -90,12 +90,12 @@ class Marker(msgspec.Struct, frozen=True):
 
     @property
     def migrated(self) -> bool:
-        """Whether `operator migrate` wrote it, and the servers have not met since."""
+        """Whether `caserver migrate` wrote it, and the servers have not met since."""
         return (self.generation or "").endswith(MIGRATED) and not (self.initialised or self.rejoining)
 
     @property
     def restored(self) -> bool:
-        """Whether `agent -restore` began its generation."""
+        """Whether `server -restore` began its generation."""
         return (self.generation or "").endswith(RESTORED)
 
     @property
@@ -300,8 +300,8 @@ def _judge(
     except ValueError as exc:
         return None, f"{MARKER_FILE} cannot be read ({exc})"
     if marker.importing:
-        command = "operator migrate" if marker.migrated else "operator recover import"
-        return marker, f"`caserver {'agent -restore' if marker.restored else command}` was interrupted here"
+        command = "migrate" if marker.migrated else "recover import"
+        return marker, f"`caserver {'server -restore' if marker.restored else command}` was interrupted here"
     if not has_log and (marker.initialised or has_snapshot):
         return marker, f"{JOURNAL_FILE} is gone: term, vote and entries of this server are lost"
     return marker, None
@@ -350,7 +350,7 @@ def _require_own(stored: Marker, fresh: Marker) -> None:
         )
     raise Corrupt(
         "this data directory was imported for other servers than the `peer` blocks name: put the former names back; "
-        "once the cluster has a leader, change it with `caserver operator raft add-peer` and `remove-peer`"
+        "once the cluster has a leader, change it with `caserver cluster add` and `caserver cluster remove`"
     )
 
 

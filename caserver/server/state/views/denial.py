@@ -16,7 +16,7 @@ def denial(state: CAState, service: str) -> PermissionDenied | None:
         return None
     return PermissionDenied(
         f'Permission denied: an operator has denied the service "{service}" new leaves; '
-        f"to allow them again, run: caserver connect ca allow {last_argument(service)}"
+        f"to allow them again, run: caserver services allow {last_argument(service)}"
     )
 
 

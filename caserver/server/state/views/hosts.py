@@ -15,7 +15,7 @@ NAME_MAX = 100  # characters
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SHOWN = 5  # IDs in a message
-_LIST = "`caserver acl host list` shows names and IDs"
+_LIST = "`caserver hosts` shows names and IDs"
 
 
 def find_host(acl: ACLState, name_or_id: str) -> Host:
@@ -42,7 +42,7 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
     if others := sorted(each.id for each in acl.hosts_named(name) if each.id != host_id):
         raise Conflict(
             f'a host or join token has the name "{name}" already; choose another name, '
-            f"or first run: caserver acl host delete -id={others[0]}"
+            f"or first run: caserver hosts delete -id={others[0]}"
         )
 
 

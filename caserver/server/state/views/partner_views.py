@@ -31,7 +31,7 @@ READERS = Note(
 )
 NO_BUNDLE_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
 _P224 = ("ec", 224)
-_CHECK = "see: caserver connect ca partner list"
+_CHECK = "see: caserver partners"
 
 fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
 
@@ -144,7 +144,7 @@ def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[Note
         yield Note(
             NoteCode.PARTNERS_MAY_MISS_ROTATION,
             f"the partners {first_few(names)} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "
-            "while leaves are cross-signed: caserver connect ca partner export",
+            "while leaves are cross-signed: caserver partners export",
             partners=names,
         )
 
@@ -173,7 +173,7 @@ def _unconfirmed_withdrawal(state: CAState) -> Iterator[Note]:
             NoteCode.PARTNERS_MAY_MISS_WITHDRAWAL,
             f"the partners {first_few(names)} confirm nothing. With only our former bundle, they accept leaves under the old root, "
             f"and reject all others. Programs fetch it every {REFRESH_HINT} s. If one has a file, give it a new one now, "
-            "and again at the end: caserver connect ca partner export",
+            "and again at the end: caserver partners export",
             partners=names,
         )
 

@@ -33,7 +33,7 @@ Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active
 _ON_HOLD = Note(
     NoteCode.REVOCATION_PUT_ON_HOLD,
     "the restore puts the unfinished revocation on hold, and services still accept the stolen leaves; "
-    "afterwards, run: caserver connect ca revoke -continue",
+    "afterwards, run: caserver revoke -continue",
 )
 UNKNOWN_PAST = Note(
     NoteCode.LATER_REMOVALS_UNKNOWN,
@@ -169,7 +169,7 @@ def _grant_warnings(before: CAState, snapshot: CAState, after: CAState) -> Itera
     if omitted_claims(after):
         yield Note(
             NoteCode.GRANTED_NAMES_FORBIDDEN,
-            "the restored CA forbids some granted names, so leaves lose them; `caserver connect ca service list` names them",
+            "the restored CA forbids some granted names, so leaves lose them; `caserver services grants` names them",
         )
 
 
@@ -264,7 +264,7 @@ def _memory_warnings(before: CAState, snapshot: CAState, *, is_own: bool) -> Ite
         yield Note(
             NoteCode.EARLY_REMOVALS_UNKNOWN,
             "withdrawn roots, deleted hosts and used join tokens can return: the cluster remembers only those "
-            "from after `caserver operator upgrade finish`",
+            "from after `caserver upgrade finish`",
         )
 
 

@@ -19,7 +19,6 @@ from itertools import product
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.colour import plain
-from caserver.cli.wording.references import resolved
 from caserver.client.client import ClientError, new_idempotency_key
 from caserver.server.state.machine.revocation import is_unfinished
 from tests.sim.mesh import world
@@ -114,7 +113,7 @@ class SecretWorld(world.World):
             send, partial(send, None), pause or self.wait, self.told.append, force=force, settle=None, printer=PLAIN
         )
         result = command.finish({name.replace("_", "-"): value for name, value in flags.items()})
-        self.told.append(plain(resolved(PLAIN.result(result, Retry(may_skip=True)))))
+        self.told.append(plain(PLAIN.result(result, Retry(may_skip=True))))
         return result
 
     def steal(self) -> None:
