@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.cli.ca.blockers import rotation_blockers, skip_advice
 from caserver.cli.ca.command_lines import Retry, next_line
-from caserver.cli.ca.holder_narrator import progress_shown, teller
+from caserver.cli.ca.holder_narrator import WaitNarrator, progress_shown, teller
 from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, unknown_holders, without_repeats
 from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Rotation, holders_of
@@ -83,7 +83,7 @@ def follow(
     def look() -> Rotation:
         return Rotation.of(persistently(read, pause, _GOES_ON), skips_away=skips_away)
 
-    narrator = printer.narrator(tell)
+    narrator = WaitNarrator(tell)
     retry = Retry(again)
     if before and (paragraphs := rotation_blockers(escaped(before), retry, skips_away=skips_away)):
         tell("\n" + "\n\n".join(paragraphs) + "\n\n")

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationWait
 
 
-GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
+_GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
+_URGENT_REASONS = frozenset({"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "PartnerFile"})  # need an operator
 _SHOWN_EVERY = 5  # seconds between two lines of progress
 _BAR = 20  # characters
 _TOLD_MAX = 10  # holders that are named during a wait, and as many again that fail
@@ -40,8 +41,6 @@ def progress_shown(parsed: Parsed) -> AbstractContextManager[None]:
 
 class WaitNarrator:
     """Tells the operator what the waits of one command wait for."""
-
-    URGENT_REASONS = frozenset({"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "PartnerFile"})  # need an operator
 
     def __init__(self, tell: Callable[[str], None]) -> None:
         self._tell = tell
@@ -70,43 +69,43 @@ class WaitNarrator:
         """Print the progress and the news, before a pause of ``seconds``."""
         if progress.timers is not None and progress.is_complete and not progress.timed_partners:
             update(_countdown(progress.timers), line="")
-        elif self._show_holders(progress, is_due=self._next_line <= 0):
-            self._next_line = _SHOWN_EVERY
+        else:
+            self._show_holders(progress)
         self._next_line -= seconds
         for timer in map(escaped, progress.timers or ()):
             if timer["Cause"] not in self._timers:
                 self._timers.add(timer["Cause"])
                 self._tell(f"Waiting up to {timer['Seconds']} s: {timer['Text']}.")
         for holder in progress.named:
-            if holder.get("IsFailing") or holder.get("Reason") in self.URGENT_REASONS or _is_planned(holder):
+            if holder.get("IsFailing") or holder.get("Reason") in _URGENT_REASONS or _is_planned(holder):
                 self._name(escaped(holder))
 
-    def _show_holders(self, progress: Progress, *, is_due: bool) -> bool:
-        """Show how many holders are behind. Return whether the next line must wait for its time."""
+    def _show_holders(self, progress: Progress) -> None:
+        """Show how many holders are behind."""
+        is_due = self._next_line <= 0
         line = _progress_line(progress)
         left = f" About {progress.window} s are left." if progress.window else ""
         update(f"{_bar(progress)}{line}{left}", line=line if is_due else "")
-        return is_due
+        if is_due:
+            self._next_line = _SHOWN_EVERY
 
     def _name(self, holder: Straggler) -> None:
         """Print the problem of a holder, unless it was named before, or too many were."""
         is_failing = bool(holder.get("IsFailing"))
         if _key(holder) in self._problems or self._lines[is_failing] >= _TOLD_MAX:
             return
-        line = f"Waiting for {self._title(holder)}: {holder['Problem']}"
+        line = f"Waiting for {_title(holder)}: {holder['Problem']}"
         if holder["DueAt"]:
             line += f", {'until' if holder['Reason'] == 'Loading' else 'at'} {holder['DueAt']}"
-        elif self._needs_remedy(holder):
+        elif holder["Remedy"] not in self._remedies:
             line += f"; {holder['Remedy']}"
         self._lines[is_failing] += 1
         self.remember([holder])
         self._tell(f"{line}.")
 
-    def _title(self, holder: Straggler) -> str:
-        return holder["Holder"] if is_partner(holder) else " on ".join(name_of(holder))
 
-    def _needs_remedy(self, holder: Straggler) -> bool:
-        return holder["Remedy"] not in self._remedies
+def _title(holder: Straggler) -> str:
+    return holder["Holder"] if is_partner(holder) else " on ".join(name_of(holder))
 
 
 def _key(holder: Straggler) -> tuple[str, str, str]:
@@ -127,7 +126,7 @@ def _countdown(timers: Sequence[RevocationWait]) -> str:
 
 def _progress_line(progress: Progress) -> str:
     """Return a line that changes only with progress."""
-    goal = GOALS[progress.step]
+    goal = _GOALS[progress.step]
     if progress.step == "rotate" and any(map(is_partner, progress.named)):
         goal = "the new root"  # a partner gets no leaves
     parts = [f"Waiting for {awaited(progress.awaited, progress.named) or 'the holders'} to get {goal}"]

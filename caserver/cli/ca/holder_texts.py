@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import Rotation
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import table
@@ -32,10 +31,6 @@ _UNLOADED = (
 
 class HolderPrinter:
     """Describes holders for people."""
-
-    def narrator(self, tell: Callable[[str], None]) -> WaitNarrator:
-        """Return the narrator for the waits of one command."""
-        return WaitNarrator(tell)
 
     def listed(self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0) -> list[str]:
         """Return paragraphs with a table of holders, and the remedy for each reason.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
+from caserver.cli.printers.output import as_json, counted, escaped, say, say_now, table, warning
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import ROOT_ID_SHOWN
@@ -43,11 +43,18 @@ class PlanPrinter:
 
     def _text(self, plan: Plan | None, done: str, *, dry_run: bool) -> str:
         if dry_run or not plan or not (rotation := plan.get("Rotation")):
-            return in_full(plan, done, dry_run=dry_run, with_ids=with_short_ids)
-        reason = f"Reason: {plan['Reason']}"  # the user may not expect a new root
-        return "\n".join(
-            [done, *_changes(plan), _rotated(rotation), reason, *_effects(plan, rotation), *_warnings(plan)]
-        )
+            return in_full(plan, done, dry_run=dry_run, with_ids=self._with_ids)
+        return "\n".join([self._new_root(_without_warnings(plan), rotation, done, is_expected=False), *_warnings(plan)])
+
+    def _with_ids(self, text: str) -> str:
+        return with_short_ids(text)
+
+    def _new_root(self, plan: Plan, rotation: RootChange, done: str, *, is_expected: bool) -> str:
+        """Return the result of a change that has replaced the root."""
+        if is_expected:
+            return "\n".join([_rotated(rotation), *_effects(plan, rotation)])
+        reason = f"Reason: {plan['Reason']}"
+        return "\n".join([done, *_changes(plan), _rotated(rotation), reason, *_effects(plan, rotation)])
 
     def rotation(self, parsed: Parsed, plan: Plan | None) -> str:
         """Print the result of `rotate`, and return the warnings that the caller prints after its wait."""
@@ -60,12 +67,8 @@ class PlanPrinter:
         ):
             self.change(parsed, plan, ROTATED)
             return ""
-        say_now("\n".join([_rotated(rotation), *_effects(shown, rotation)]))
+        say_now(self._new_root(_without_warnings(shown), rotation, ROTATED, is_expected=True))
         return "\n".join(_warnings(shown))
-
-    def interrupted(self) -> None:
-        """Print the last words of `rotate -wait` after Ctrl-C."""
-        complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
 
 
 def with_short_ids(text: str) -> str:
@@ -82,9 +85,13 @@ def _effects(plan: Plan, rotation: RootChange) -> Iterator[str]:
         yield f"Running services get new leaves within {rotation['ReissueSeconds']} s."
     if rotation["OldRootRemovedAt"]:
         yield f"The old root stays trusted until {rotation['OldRootRemovedAt']}."
-    for effect in notes_of(plan["Effects"], plan.get("EffectCodes")):
-        if effect.code not in _RESTARTS:
-            yield effect
+    yield from plan["Effects"]
+
+
+def _without_warnings(plan: Plan) -> Plan:
+    """Return a plan without the sentences that ``_warnings`` prints."""
+    effects = notes_of(plan["Effects"], plan.get("EffectCodes"))
+    return {**plan, "Effects": [effect for effect in effects if effect.code not in _RESTARTS], "Warnings": []}
 
 
 def _warnings(plan: Plan) -> list[str]:

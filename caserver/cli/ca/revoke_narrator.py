@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import revocation_blockers
 from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import is_withdrawn
-from caserver.cli.ca.revoke_notes import warnings_of, with_warnings
-from caserver.cli.ca.revoke_texts import RevocationPrinter
+from caserver.cli.ca.revoke_notes import in_past_tense, warnings_of, with_warnings
+from caserver.cli.ca.revoke_texts import LAST_WARNINGS, RevocationPrinter, warning_text
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, counted, escaped, warning
 from caserver.common.former_sentences.notes import notes_of
@@ -26,7 +27,7 @@ class Narrator:
 
     def __init__(self, tell: Callable[[str], None], printer: RevocationPrinter, retry: Retry, *, force: bool) -> None:
         self.tell = tell
-        self.waits = printer.holders.narrator(tell)
+        self.waits = WaitNarrator(tell)
         self._postponed: list[str] = []  # warnings that the result shows
         self._printer = printer
         self._warnings: list[Note] = []  # of all answers
@@ -53,8 +54,8 @@ class Narrator:
 
     def _warn(self, note: Note) -> None:
         self._warnings.append(note)
-        line = warning(escaped(self._printer.warning(note)))
-        if note.code in self._printer.last_warnings:
+        line = warning(escaped(warning_text(note)))
+        if note.code in LAST_WARNINGS:
             self._postponed.append(line)
         else:
             self.tell(line)
@@ -82,7 +83,7 @@ class Narrator:
         for step in steps:
             if step.key not in self._steps:
                 self._steps.add(step.key)
-                self.tell(escaped(self._printer.step(step)))
+                self.tell(escaped(in_past_tense(step)))
 
     def _announce(self, report: RevocationStatus) -> None:
         if skipped := report["Skipped"]["Total"]:

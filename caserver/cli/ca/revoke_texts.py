@@ -5,14 +5,14 @@ A report lacks ``Blockers``, ``Skipped``, ``Unverified`` and ``CutOff`` while a 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import revocation_blockers, ways_past
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, named, unknown_holders, without_repeats
 from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
-from caserver.cli.ca.revoke_notes import in_past_tense, stolen_of, warnings_of
+from caserver.cli.ca.revoke_notes import stolen_of, warnings_of
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
 from caserver.common.note_codes import NoteCode
@@ -37,19 +37,19 @@ _RESTART = (
 _SESSIONS = (
     "TLS sessions can stay valid, too; if a program reads ticket keys from a file, replace them before the restart"
 )
+# These warnings follow the result; all others are printed at once. After a login, the thief may be back already.
+LAST_WARNINGS = (
+    NoteCode.CONNECTIONS_STAY_OPEN,
+    NoteCode.ROOTS_READ_AT_START,
+    NoteCode.HOST_CAN_LOG_IN,
+    NoteCode.SUBJECT_CAN_LOG_IN,
+)
 
 
 class RevocationPrinter:
     """Describes a revocation for people."""
 
     holders = HolderPrinter()
-    # These warnings follow the result; all others are printed at once. After a login, the thief may be back already.
-    last_warnings: Sequence[NoteCode] = (
-        NoteCode.CONNECTIONS_STAY_OPEN,
-        NoteCode.ROOTS_READ_AT_START,
-        NoteCode.HOST_CAN_LOG_IN,
-        NoteCode.SUBJECT_CAN_LOG_IN,
-    )
 
     def plan(self, report: RevocationStatus, retry: Retry, *, force: bool) -> str:
         """Return the steps of a dry run, and who would block them."""
@@ -72,16 +72,6 @@ class RevocationPrinter:
             f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]
         ]
         return "\n\n".join(without_repeats(found + revocation_blockers(report, retry, self.holders, force=force)))
-
-    def step(self, step: Note) -> str:
-        """Return the line for a step that is done."""
-        return in_past_tense(step)
-
-    def warning(self, note: Note) -> str:
-        """Return the text of a warning."""
-        if note.code is NoteCode.CONNECTIONS_STAY_OPEN:
-            return f"{note}. {_SESSIONS}"
-        return note
 
     def result(self, report: RevocationStatus, retry: Retry) -> str:
         """Return the result, then the warnings that were not printed yet."""
@@ -117,10 +107,10 @@ class RevocationPrinter:
 
     def _reminders(self, report: RevocationStatus) -> Iterator[str]:
         notes = warnings_of(report)
-        postponed = [note for note in notes if note.code in self.last_warnings]
+        postponed = [note for note in notes if note.code in LAST_WARNINGS]
         for note in postponed:
             if note.code is not NoteCode.ROOTS_READ_AT_START or _may_have_old_roots(report):
-                yield warning(self.warning(note))
+                yield warning(warning_text(note))
         if (unverified := _unverified(report)) and not report["RootIDs"]:
             yield warning(_RESTART.format(counted(unverified, "holder")))
         if len(notes) > len(postponed):
@@ -165,17 +155,15 @@ class RevocationPrinter:
                 "If one of these hosts is lost or stolen, revoke it, too:",
                 "  caserver revoke -host=NAME",
             ]
-        lines += self._advice_for_fetched_leaves(report)
+        if any(holder.get("Reason") == "NoNewLeaf" for holder in report["Behind"]):
+            lines.append(
+                "If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first."
+            )
         if report["Unknown"]:
             lines.append("Check that your services have new leaves, as with `caserver doctor -tls`.")
         return "\n".join(
             [*lines, "To cut off those that are left, until they have new leaves, run:", retry.adding("-force")]
         )
-
-    def _advice_for_fetched_leaves(self, report: RevocationStatus) -> list[str]:
-        if any(holder.get("Reason") == "NoNewLeaf" for holder in report["Behind"]):
-            return ["If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first."]
-        return []
 
     def _stolen(self, report: RevocationStatus) -> str:
         return ", ".join(map(_without_id, stolen_of(report)))
@@ -189,8 +177,13 @@ class RevocationPrinter:
         return found + _pods(report)
 
     def _warnings(self, report: RevocationStatus) -> list[str]:
-        lines = [f"  {self.warning(note)}" for note in warnings_of(report)]
+        lines = [f"  {warning_text(note)}" for note in warnings_of(report)]
         return ["\n".join(["Warnings:", *lines])] if lines else []
+
+
+def warning_text(note: Note) -> str:
+    """Return the text of a warning."""
+    return f"{note}. {_SESSIONS}" if note.code is NoteCode.CONNECTIONS_STAY_OPEN else note
 
 
 def _without_id(stolen: Note) -> str:

@@ -16,7 +16,7 @@ from caserver.cli.ca.plan_texts import ROTATED, PlanPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
-from caserver.cli.printers.output import escaped, say
+from caserver.cli.printers.output import complain, escaped, say
 from caserver.cli.printers.results import narrate
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def _follow(parsed: Parsed, api: API, before: Holders | None, following: Followi
     try:
         holders = wait_for_holders(parsed, api, following, printer.holders, before)
     except KeyboardInterrupt:
-        printer.interrupted()
+        complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
         raise
     return 0 if is_done(holders, skips_away=following.skips_away) else 1
 

@@ -1,4 +1,4 @@
-"""The waits of ``revoke`` and ``rotate -wait`` without a command line, by default with the released texts."""
+"""The waits of ``revoke`` and ``rotate -wait`` without a command line, by default with the results of the long spellings."""
 
 from caserver.cli.ca import follow as following
 from caserver.cli.ca.command_lines import Retry
@@ -7,9 +7,7 @@ from caserver.cli.ca.revoke_steps import Run
 from caserver.cli.ca.revoke_texts import RevocationPrinter
 from caserver.cli.ca.revoke_watch import Watch
 from caserver.cli.printers.colour import plain
-from caserver.cli.released.printer import FrozenPrinter
 from caserver.cli.released.revoke import FrozenRevocationPrinter
-from caserver.cli.wording.printer import printing_with
 
 PLAIN = RevocationPrinter()
 FROZEN = FrozenRevocationPrinter()
@@ -30,8 +28,4 @@ def follow(read, tell, pause, *, skips_away=False, printer=FROZEN):
 
 
 def _as_printed(tell):
-    def without_marks(line):
-        with printing_with(FrozenPrinter({})):
-            tell(plain(line))
-
-    return without_marks
+    return lambda line: tell(plain(line))
