@@ -64,6 +64,11 @@ class Remedy(NamedTuple):
         is_certain = not any(step.condition for step in self.steps)
         return self.steps[-1].target if is_certain and self.steps[-1].kind is StepKind.COMMAND else ""
 
+    @property
+    def ending(self) -> str:
+        """The command with which the sentence ends, also if it is only an alternative; otherwise empty."""
+        return self.steps[-1].target if self.steps[-1].kind is StepKind.COMMAND else ""
+
     def __str__(self) -> str:
         """Return the remedy as one sentence, without a capital or a full stop."""
         parts = []

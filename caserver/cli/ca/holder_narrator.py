@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 from math import ceil
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holders import Progress, is_partner, name_of
+from caserver.cli.ca.holders import Progress, is_partner, name_of, shared_remedy
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
@@ -58,7 +58,7 @@ class WaitNarrator:
     def remember(self, holders: Sequence[Straggler]) -> None:
         """Note holders that were printed with their remedies. The texts must be escaped."""
         self._problems.update(map(_key, holders))
-        self._remedies.update(holder["Remedy"] for holder in holders)
+        self._remedies.update(map(shared_remedy, holders))
 
     def forget_holders(self) -> None:
         """Let each holder be news again."""
@@ -97,11 +97,11 @@ class WaitNarrator:
         line = f"Waiting for {_title(holder)}: {holder['Problem']}"
         if holder["DueAt"]:
             line += f", {'until' if holder['Reason'] == 'Loading' else 'at'} {holder['DueAt']}"
-        elif holder["Remedy"] not in self._remedies:
+        elif shared_remedy(holder) not in self._remedies:
             line += f"; {holder['Remedy']}"
         self._lines[is_failing] += 1
         self.remember([holder])
-        self._tell(f"{line}.")
+        self._tell(line if holder.get("Command") and line.endswith(holder["Command"]) else f"{line}.")
 
 
 def _title(holder: Straggler) -> str:

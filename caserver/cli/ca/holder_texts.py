@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holders import Rotation
+from caserver.cli.ca.holders import Rotation, shared_remedy
 from caserver.cli.printers.colour import Colour, paint
-from caserver.cli.printers.output import table
+from caserver.cli.printers.output import counted, table
 from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
 
 if TYPE_CHECKING:
@@ -16,17 +18,16 @@ if TYPE_CHECKING:
 
 BEHIND = "Holder that is behind"
 _LEFT_OUT_MAX = 20  # rows of each table in a result; more would push its first line off the screen
+_COMMANDS_MAX = 10  # below one remedy
 _FAILED_BEFORE = (
     "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
 )
-_VANISHED = "ephemeral machines are out of contact; if they no longer run: caserver holders dismiss -vanished"
+_VANISHED = "ephemeral machines are out of contact; only if they no longer run, run: caserver holders dismiss -vanished"
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
     "have our present trust bundle. See: caserver partners"
 )
-_UNLOADED = (
-    "A program without a confirmed reload may still use its old files. Check it with: caserver doctor -tls=HOST:PORT"
-)
+_UNLOADED = "A program without a confirmed reload may still use its old files. To check it, give its address to `caserver doctor -tls`."
 
 
 class HolderPrinter:
@@ -103,11 +104,14 @@ def left_out(
 
 
 def without_repeats(paragraphs: Sequence[str]) -> list[str]:
-    """Leave out each line that an earlier paragraph has, so that several tables share their remedies."""
+    """Leave out each line that an earlier paragraph has, so that several tables share their remedies.
+
+    An indented line belongs to the line above it.
+    """
     seen = set[str]()
     found = []
     for paragraph in paragraphs:
-        lines = [line for line in paragraph.splitlines() if line not in seen]
+        lines = [line for line in re.split(r"\n(?! )", paragraph) if line not in seen]
         seen.update(lines)
         found += ["\n".join(lines)] if lines else []
     return found
@@ -124,9 +128,7 @@ def _paragraphs(
     if not (holders or vanished):
         return []
     holders = sorted(holders, key=lambda holder: not holder.get("IsFailing"))
-    remedies = [
-        (holder["Reason"], f"{holder['Problem']}; {holder['Remedy']}.") for holder in holders if holder.get("Reason")
-    ]
+    remedies = [*_remedies([holder for holder in holders if holder.get("Reason")])]
     rows = [["Service", title, "Reason", "Presence" if with_presence else "Last contact"]]
     for holder in holders:
         contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
@@ -140,6 +142,19 @@ def _paragraphs(
     if (more := total - vanished - len(holders)) > 0:
         text += f"\nand {more} more"
     return [text, "\n".join(f"{reason}: {words}" for reason, words in dict.fromkeys(remedies))] if remedies else [text]
+
+
+def _remedies(holders: Sequence[Straggler]) -> Iterator[tuple[str, str]]:
+    """Yield each reason with its problem and remedy. Holders that share the words get one command each."""
+    commands = defaultdict[tuple[str, str], list[str]](list)
+    for holder in holders:
+        commands[holder["Reason"], f"{holder['Problem']}; {shared_remedy(holder)}"].append(holder.get("Command", ""))
+    for (reason, words), found in commands.items():
+        lines = [*dict.fromkeys(found)]
+        if (more := len(lines) - _COMMANDS_MAX) > 0:
+            lines[_COMMANDS_MAX:] = [f"and the same for {counted(more, 'other holder')}"]
+        # A full stop would be copied with the command.
+        yield reason, "\n  ".join([words.rstrip(), *lines]) if lines[1:] else words + (lines[0] or ".")
 
 
 def _presence(holder: Straggler) -> str:

@@ -129,6 +129,11 @@ def is_withdrawn(report: RevocationStatus) -> bool:
     return report.get("Step") == "withdraw"
 
 
+def shared_remedy(holder: Straggler) -> str:
+    """Return the remedy without its last command, which may name the holder."""
+    return holder["Remedy"].removesuffix(holder.get("Command", ""))
+
+
 def name_of(holder: Straggler) -> tuple[str, str]:
     """Return the pair that identifies a holder in all lists."""
     return holder["Service"], holder["Holder"]

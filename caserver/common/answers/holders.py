@@ -91,3 +91,4 @@ class Straggler(TypedDict):
     Partner: str
     Pod: str
     PendingUntil: str | None
+    Command: str

@@ -23,7 +23,7 @@ from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
-from caserver.server.holders.reasons import FAILURES, Reason
+from caserver.server.holders.reasons import FAILURES, HANDOVER, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, Note, Reported, RevocationStep, note_of, secret_of
 from caserver.server.state.machine.federation_apply import partners_of
@@ -32,7 +32,6 @@ from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.partner_views import POLLED_WITHIN, lacks_root, may_poll, may_trust, trusts_withdrawn
 
-_HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
 
 _Lagging = tuple[Process, Reported, RevocationStep]  # with its report, and the first step that it lacks
@@ -396,7 +395,7 @@ class _Scale:
         obstacle = self._failure(process) if process.is_away else report.obstacle_at(self._timing.now)
         if obstacle:
             return self._behind(holding, process, obstacle, due_at=report.planned_at if obstacle in PATIENT else 0)
-        handed_over_at = report.seen_at + _HANDOVER
+        handed_over_at = report.seen_at + HANDOVER
         if self._timing.now < handed_over_at and self._has_lost_root(report):
             return self._behind(holding, process, Reason.LOST_ROOT, due_at=handed_over_at)
         if self._is_moving(process, report, lacking):

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 
 from caserver.pki.effect_report import PATIENT, Obstacle
+from caserver.remedies import Remedy, outside, run, wait
 
 
 class Reason(StrEnum):
@@ -36,26 +37,37 @@ class Reason(StrEnum):
     NO_REPORTS = "NoReports"
 
 
-_LOG = "the log of its agent has the error"
-_DISMISS = "if it is gone for good, run: caserver holders dismiss NAME"
-_LOOK = "look at the program with: caserver doctor -tls=HOST:PORT"
+HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 
-# The problem and the remedy.
-WORDS: Mapping[str, tuple[str, str]] = {
-    Obstacle.WRITE_FAILED: ("its agent cannot write the files", f"check the free space and the permissions; {_LOG}"),
+_LOG = "the log of its agent has the error"
+_LOOK = "give the address of the program to `caserver doctor -tls`"
+_REACH = "check that its agent runs and reaches the servers"
+AWAIT = run("holders -wait", to="wait until it has moved")  # that command knows the end, and names a holder that fails
+
+# The problem and the remedy. ``remedies`` adds what depends on the holder.
+WORDS: Mapping[str, tuple[str, Remedy]] = {
+    Obstacle.WRITE_FAILED: (
+        "its agent cannot write the files",
+        outside(f"check the free space and the permissions; {_LOG}"),
+    ),
     Obstacle.COMMAND_FAILED: (
         "its command exec or exec_roots fails",
-        f"correct the command or the program, and the agent repeats it by itself; {_LOG}",
+        outside(f"correct the command or the program, and the agent repeats it by itself; {_LOG}"),
     ),
-    Obstacle.SOCKET_FAILED: ("its agent cannot open the socket", f"repair the directory of the socket; {_LOG}"),
-    Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", f"correct the configuration of Envoy; {_LOG}"),
+    Obstacle.SOCKET_FAILED: (
+        "its agent cannot open the socket",
+        outside(f"repair the directory of the socket; {_LOG}"),
+    ),
+    Obstacle.SECRET_REJECTED: ("Envoy has rejected a secret", outside(f"correct the configuration of Envoy; {_LOG}")),
     Obstacle.OLD_LIBRARY: (
         "its Python cannot use a chain with ML-DSA",
-        "use a Python with OpenSSL 3.5 or later for the program that has an Identity, or for the agent that runs `check`",
+        outside(
+            "use a Python with OpenSSL 3.5 or later for the program that has an Identity, or for the agent that runs `check`"
+        ),
     ),
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
-        (
+        outside(
             "read the log of the program, and correct its configuration or the command exec; or restart the program. "
             "The log of its agent has the names that check has asked for. "
             "A program that reads roots only at its start needs exec_roots"
@@ -63,81 +75,91 @@ WORDS: Mapping[str, tuple[str, str]] = {
     ),
     Obstacle.CHECK_FAILED: (
         "the program does not answer at the address in check, or no longer with TLS",
-        f"repair the program, or correct that address; if the port now has another protocol, remove check; {_LOG}",
+        outside(
+            f"repair the program, or correct that address; if the port now has another protocol, remove check; {_LOG}"
+        ),
     ),
-    Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", "set the clock of the host right"),
+    Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", outside("set the clock of the host right")),
     Obstacle.NO_LEAF: (
         "its order of a new leaf fails",
-        f"it tries again by itself; if that lasts, check its permission and the signing limit; {_LOG}",
+        outside(f"it tries again by itself; if that lasts, check its permission and the signing limit; {_LOG}"),
     ),
-    Obstacle.RESTART_DUE: ("its command waits for its time", "wait, or shorten exec_spread or exec_roots_spread"),
-    Obstacle.LOADING: ("the program is still loading", "wait; if it lasts, look for a command or a client that hangs"),
-    Reason.MOVING: ("it has not confirmed the change yet", "wait"),
-    Reason.SILENT: (
-        "it has not confirmed the change",
-        f"start its agent, and check that it reaches the servers; {_DISMISS}",
+    Obstacle.RESTART_DUE: (
+        "its command waits for its time",
+        AWAIT.otherwise(outside("shorten exec_spread or exec_roots_spread"), "if that takes too long"),
     ),
+    Obstacle.LOADING: (
+        "the program is still loading",
+        AWAIT.otherwise(outside("look for a command or a client that hangs")),
+    ),
+    Reason.MOVING: ("it has not confirmed the change yet", AWAIT),
+    Reason.SILENT: ("it has not confirmed the change", outside(_REACH)),
     Reason.NO_NEW_LEAF: (
         "it sends no report, and has not asked for a new leaf",
-        f"let it fetch the roots and a new leaf; {_DISMISS}",
+        outside("let it fetch the roots and a new leaf"),
     ),
     Reason.LOST_ROOT: (
         "it still trusts a root that a restore has lost",
-        "wait; its agent drops that root about two minutes after the restore",
+        wait(HANDOVER, until="its agent has dropped that root"),
     ),
-    Reason.ENDED: (
-        "its process has ended, as with -once",
-        f"run it again; {_DISMISS}",
+    Reason.ENDED: ("its process has ended, as with -once", outside("run it again")),
+    Reason.OTHER: ("it reports a problem that this release does not know", outside("read the log of its agent")),
+    Reason.POD: (
+        "its kubelet has not asked for a new leaf",
+        AWAIT.otherwise(outside("restart the pod"), "if that takes too long"),
     ),
-    Reason.OTHER: ("it reports a problem that this release does not know", "read the log of its agent"),
-    Reason.POD: ("its kubelet has not asked for a new leaf", "wait, or restart the pod"),
     Reason.PARTNER: (
         "it has not confirmed our new bundle",
-        "check that its servers run, and that they can reach these servers; see: caserver partners",
+        outside(
+            "check that its servers run, and that they can reach these servers; `caserver partners` shows whether they trust us"
+        ),
     ),
     Reason.PARTNER_FILE: (
         "it has our bundle as a file",
-        "give it the present output of: caserver partners export",
+        outside("give it the present output of `caserver partners export`"),
     ),
     Reason.NO_GRANT: (
         "its agent serves this service, but its host lacks the grant",
-        "grant all its services with `caserver hosts update`, or remove the service from its agent",
+        outside("grant all its services with `caserver hosts update`, or remove the service from its agent"),
     ),
     Reason.NO_TOKEN: (
         "its agent runs, but has no valid token",
-        f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}; {_DISMISS}",
+        outside(f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}"),
     ),
     Reason.AWAY: (
         "it is out of contact, and its program may still run",
-        f"start its agent, or repeat the command that got its leaf; {_DISMISS}",
+        outside(f"{_REACH}, or repeat the command that got its leaf"),
     ),
-    Reason.DENIED: (
-        "its service is denied, so it gets no new leaf",
-        "allow the service again, or remove it from its agent",
-    ),
+    Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
     Reason.PORT_CLOSED: (
         "its files are written, but the port in check is closed",
-        "start the program, or correct that address",
+        outside("start the program, or correct that address"),
     ),
     Reason.OTHER_PROTOCOL: (
         "the program listens, but check has never got a TLS handshake from it",
-        (
+        outside(
             "if the program greets before TLS, like MariaDB, or expects the PROXY protocol, remove check, and restart the "
             f"program after each revocation; otherwise correct that address, or the program's settings for TLS; {_LOG}"
         ),
     ),
-    Reason.REMOVED: ("its agent no longer serves this service", "if the program still runs, stop it"),
+    Reason.REMOVED: ("its agent no longer serves this service", outside("if the program still runs, stop it")),
     Reason.REPLACED: (
         "a later process of this holder has replaced one that had not confirmed",
-        "if the program of the earlier process still runs, restart it",
+        outside("if the program of the earlier process still runs, restart it"),
     ),
     Reason.DELIVERED: (
         "it has got the roots, but no check has seen them in the program",
-        f"give it a check, or {_LOOK}",
+        outside(f"give it a check, or {_LOOK}"),
     ),
-    Reason.WRITTEN: ("its files are written, but nothing has reloaded the program", f"restart the program, or {_LOOK}"),
-    Reason.OLDER_AGENT: ("its agent does not say whether it has seen the program", f"upgrade the agent, or {_LOOK}"),
-    Reason.NO_REPORTS: ("it cannot report which roots it uses", _LOOK),
+    Reason.WRITTEN: (
+        "its files are written, but nothing has reloaded the program",
+        outside(f"restart the program, or {_LOOK}"),
+    ),
+    Reason.OLDER_AGENT: (
+        "its agent does not say whether it has seen the program",
+        outside(f"upgrade the agent, or {_LOOK}"),
+    ),
+    Reason.NO_REPORTS: ("it cannot report which roots it uses", outside(f"to see them, {_LOOK}")),
 }
 FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT, Reason.NO_TOKEN}) - PATIENT
 USUAL = frozenset(

@@ -1,19 +1,20 @@
-"""The problem and the remedy of a finding. A Secret has words of its own, which name its slowest pod."""
+"""The problem and the remedy of a finding, with the names of its holder in each command. A Secret has words of its own, which name its slowest pod."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
+from caserver.common.text.quoting import printable
 from caserver.pki.effect_report import Obstacle
+from caserver.remedies import Remedy, outside, run
 from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.identity import Kind, read_holder
 from caserver.server.holders.pods import RESTARTED
-from caserver.server.holders.reasons import WORDS, Reason
+from caserver.server.holders.presence import Presence
+from caserver.server.holders.reasons import AWAIT, WORDS, Reason
 
 _LOG = "the log of the signer has the error"
-_DISMISS = (
-    "`caserver holders dismiss` gives up ALL Secrets of this signer, so use it only if all their pods are gone for good"
-)
-_START = f"start the signer, and check that it has a valid token, and reaches the servers and Kubernetes; {_DISMISS}"
+_START = "check that the signer runs, has a valid token, and reaches the servers and Kubernetes"
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
     "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
@@ -41,14 +42,13 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
         "the signer's order of a new leaf fails",
         f"it tries again by itself; if that lasts, check that its token allows the service; {_LOG}",
     ),
-    Obstacle.LOADING: ("kubelets and programs get time to load the Secret", "wait"),
     Reason.SILENT: ("its signer has not confirmed the change", _START),
     Reason.NO_TOKEN: (
         "its signer runs, but the servers refuse it",
-        f"check that it has a valid token, and the right time; {_LOG}; {_DISMISS}",
+        f"check that it has a valid token, and the right time; {_LOG}",
     ),
     Reason.AWAY: ("its signer is out of contact, and its pods may still run", _START),
-    Reason.DENIED: ("its service is denied, so it gets no new leaf", "allow the service, or remove it from the signer"),
+    Reason.DENIED: ("its service is denied, so it gets no new leaf", "remove the service from the signer"),
     Reason.REMOVED: (
         "the signer no longer keeps this service in the Secret",
         "if the Secret still has it, delete the Secret, and stop its pods",
@@ -60,15 +60,43 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Reason.WRITTEN: _UNSEEN,
     Reason.DELIVERED: _UNSEEN,
 }
+_ABSENT = frozenset({Reason.SILENT, Reason.NO_NEW_LEAF, Reason.ENDED, Reason.AWAY})
+_LOST = "a restore has dropped its host, so its agent cannot log in"
+_JOIN = outside(
+    "join the machine again, unless it is gone: create a join string for all its services with `caserver invite`, and give "
+    "that to `caserver install` on the machine"
+)
 
 
-def words_of(finding: FullFinding) -> tuple[str, str]:
+def words_of(finding: FullFinding) -> tuple[str, Remedy]:
     """Return the problem and the remedy."""
+    dismissal = run("holders dismiss", printable(finding.holder))
+    if read_holder(finding.holder).kind is Kind.HOST and not finding.host_id:
+        return _LOST, _JOIN.then(dismissal)
+    problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
+    gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
+    is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
+    if finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
+        remedy = remedy.otherwise(dismissal, f"only if {gone} for good")
+    elif finding.reason == Reason.SILENT:
+        sender = "signer" if finding.is_secret else "agent"
+        remedy = outside(
+            f"read the log of its {sender}, which is connected; if the log has no error, restart the {sender}"
+        )
+    elif finding.reason == Reason.DENIED:
+        allow = run("services allow --" if finding.service.startswith("-") else "services allow", finding.service)
+        remedy = remedy.otherwise(allow, "only if the service may run again")
+    return problem, remedy
+
+
+def _of_secret(finding: FullFinding) -> tuple[str, Remedy] | None:
+    if finding.is_secret and finding.reason == Obstacle.LOADING:
+        return "kubelets and programs get time to load the Secret", AWAIT
     if not (finding.is_secret and finding.reason in _OF_SECRETS):
-        return WORDS.get(finding.reason, WORDS[Reason.OTHER])
+        return None
     problem, remedy = _OF_SECRETS[finding.reason]
     pod = f"the pod {finding.pod}" if finding.pod else "its pods"
-    return problem.format(pod=pod), remedy.format(restart=_restart(finding, pod))
+    return problem.format(pod=pod), outside(remedy.format(restart=_restart(finding, pod)))
 
 
 def _restart(finding: FullFinding, pod: str) -> str:

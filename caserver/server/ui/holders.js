@@ -19,8 +19,11 @@ export function riskOf({ Risk, BreaksAt }) {
 export function explainer() {
   const given = new Set();
   return (holder, subject = '') => {
-    const remedy = holder.Remedy && !given.has(holder.Remedy) && sentence(holder.Remedy);
-    given.add(holder.Remedy);
+    const { Remedy = '', Command = '' } = holder; // the command ends the remedy, and may name the holder
+    const shared = Remedy.slice(0, Remedy.length - Command.length);
+    const words = shared && !given.has(shared) && (Command ? sentence(shared).slice(0, -1) : sentence(shared));
+    const remedy = [words, Command && !given.has(Command) && `\`${Command}\``].filter(Boolean).join('');
+    given.add(shared).add(Command);
     return [h('span', { class: toneOf(holder) }, subject ? `${subject}: ${holder.Problem}.` : sentence(holder.Problem)),
       h('small', null, withCode([riskOf(holder), remedy].filter(Boolean).join(' ')))];
   };

@@ -103,7 +103,7 @@ async def test_a_blocked_revocation_is_shown_and_ends_with_0_after_the_repair(fl
     for words in ("revoke -host=shop-1", "revoke -continue"):
         result = await run(words)
         assert "1 verified, 3 skipped" in result
-        assert (result.count("off-1"), result.count(VANISHED), "Mosquitto" in result) == (1, 1, False)
+        assert (result.count(" host off-1"), result.count(VANISHED), "Mosquitto" in result) == (1, 1, False)
 
 
 @pytest.mark.slow
@@ -130,7 +130,7 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
 
     result = fleet.told[-1]
     assert is_done(report, skips_away=skips_away) == (title != "is behind")
-    assert (f"Holder that {title}" in result, result.count("off-1"), result.count(VANISHED)) == (True, 1, 1)
+    assert (f"Holder that {title}" in result, result.count(" host off-1"), result.count(VANISHED)) == (True, 1, 1)
     assert result.endswith("caserver holders -wait -skip-away") == (title == "is behind")
     assert "Finished" in await run("holders -wait -skip-away")
 

@@ -104,7 +104,7 @@ async def test_a_failing_host_stops_it_at_each_step_until_the_repair(fleet, step
 
     assert (bool(report["RootIDs"]), report["Step"], named(report)) == (True, step, [("host db-1", obstacle)])
     assert (45 <= seconds < 50, await fleet.codes()) == (True, ["RevocationUnfinished"])
-    assert any(WORDS[obstacle][1] in line and "db-1" in line for line in fleet.told)
+    assert any(str(WORDS[obstacle][1]) in line and "db-1" in line for line in fleet.told)
     assert db.accepts(thief.leaf)
 
     fleet.before_holders.clear()
@@ -476,7 +476,7 @@ async def test_a_service_has_moved_only_when_its_program_has(fleet):
     rotation = read(await get(fleet.world, "/v1/connect/ca/status"))["Rotation"]
     warnings = read(await put(fleet.world, f"/v1/connect/ca/withdraw?plan&root={old}"))["Warnings"]
     assert (rotation["Moved"], [each["RootID"] for each in rotation["Behind"]]) == (0, [old])
-    assert f"web on host web-1: {'; '.join(WORDS['WriteFailed'])}" in warnings
+    assert f"web on host web-1: {'; '.join(map(str, WORDS['WriteFailed']))}" in warnings
 
     await fleet.world.clock.advance(600)
     agent.obstacle, repaired = "", fleet.world.clock.now()

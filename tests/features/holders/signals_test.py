@@ -27,7 +27,7 @@ fleet = at_fleet.fleet
 run = at_fleet.run
 
 STATUS, METRICS = "/v1/connect/ca/status", "/v1/agent/metrics?format=prometheus"
-PROBLEM, REMEDY = WORDS["CommandFailed"]
+PROBLEM, REMEDY = map(str, WORDS["CommandFailed"])
 
 
 async def scrape(fleet):

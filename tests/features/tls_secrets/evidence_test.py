@@ -201,7 +201,7 @@ def test_skip_away_never_skips_a_secret_but_an_operator_can_dismiss_it():
 
         assert named(result["Blockers"]) == [(f"secret {WEB} in prod", "Away", "")]
         assert (result["Blockers"]["Skippable"], result["Skipped"]["Total"], result["Step"]) == (0, 0, "rotate")
-        assert "start the signer" in world.told[-1]
+        assert "check that the signer runs" in world.told[-1]
 
         world.may_harm = True
         world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"secret {WEB} in prod")

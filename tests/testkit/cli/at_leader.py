@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 
 import pytest
 import pytest_asyncio
@@ -32,7 +33,7 @@ def run(world, capsys):
     async def running(words, code=0):
         capsys.readouterr()
         environ = {"CONSUL_HTTP_ADDR": address(world), "CONSUL_HTTP_TOKEN": MASTER}
-        ended = await asyncio.to_thread(main, words.split(), environ)
+        ended = await asyncio.to_thread(main, shlex.split(words), environ)
         text = "".join(capsys.readouterr())
         assert code in {None, ended}, text
         return text

@@ -64,16 +64,19 @@ class Straggler(Document, frozen=True):
     pending_until: Annotated[
         datetime | None, Meta(description="In Holders: when the grace of a failed order ends; otherwise null.")
     ] = None
+    command: Annotated[str, Meta(description="The command with which Remedy ends; otherwise empty.")] = ""
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
         """Build the document."""
         found = found if isinstance(found, FullFinding) else FullFinding(**asdict(found))
+        problem, remedy = words_of(found)
         return cls(
             found.service,
             found.holder,
             found.reason,
-            *words_of(found),
+            problem,
+            str(remedy),
             is_failing=found.reason in FAILURES,
             is_behind=found.is_behind,
             last_contact=instant(found.last_contact) if found.last_contact else None,
@@ -91,6 +94,7 @@ class Straggler(Document, frozen=True):
             partner=found.partner,
             pod=found.pod,
             pending_until=end_of_grace([(found, risk)]),
+            command=remedy.ending,
         )
 
     @classmethod

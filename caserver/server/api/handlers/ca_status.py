@@ -107,7 +107,7 @@ class Holder(Document, frozen=True):
         if found is None:
             return holder
         (problem, remedy), contact = words_of(found), instant(found.last_contact) if found.last_contact else None
-        return replace(holder, reason=found.reason, problem=problem, remedy=remedy, last_contact=contact)
+        return replace(holder, reason=found.reason, problem=problem, remedy=str(remedy), last_contact=contact)
 
     @classmethod
     def some(cls, survey: Survey, services: Iterable[str], most: int) -> tuple[Holder, ...]:

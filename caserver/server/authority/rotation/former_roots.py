@@ -23,6 +23,7 @@ from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, load_certificate, public_key_der
 from caserver.pki.chain import named
 from caserver.pki.post_quantum.parameters import CLASSICAL, type_and_bits
+from caserver.remedies import run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.machines.revoking import departure_warnings
@@ -511,24 +512,27 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
 def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
     """Say why holders are behind or fail, and what to do. Those that cannot report have nothing to add."""
     timing = Timing.of(state, now, RENEW_WINDOW_MIN)
-    evidence, names = (
-        weigh(state, census, Goal.without(state, gone), timing, going=gone),
-        defaultdict[tuple[str, tuple[str, str]], list[str]](list),
-    )
+    evidence = weigh(state, census, Goal.without(state, gone), timing, going=gone)
+    names = defaultdict[tuple[str, str, str], list[str]](list)
+    texts = dict[tuple[str, str, str], str]()
     for each in (
         each for each in evidence.findings if each.reason not in {Reason.MOVING, Reason.NO_NEW_LEAF, Reason.POD}
     ):
         contact = f" (last contact: {format_time(each.last_contact)})" if each.reason == Reason.SILENT else ""
-        names[each.reason, words_of(each)].append(f"{each.service} on {each.holder}{contact}")
+        problem, remedy = words_of(each)
+        key = each.reason, problem, str(remedy).removesuffix(remedy.ending)
+        names[key].append(f"{each.service} on {each.holder}{contact}")
+        if texts.setdefault(key, text := f"{problem}; {remedy}") != text:  # each holder has a command of its own
+            texts[key] = f"{problem}; for the remedy of each one, {run('holders')}"
     found = [
         Note(
             NoteCode.HOLDERS_BEHIND,
-            f"{_some(holders)}: {'; '.join(words)}",
-            reason=str(reason),
+            f"{_some(holders)}: {texts[key]}",
+            reason=str(key[0]),
             holders=holders,
             count=len(holders),
         )
-        for (reason, words), holders in names.items()
+        for key, holders in names.items()
     ]
     return found + ([READERS] if census.is_bundle_read or evidence.serves_bundle else [])
 

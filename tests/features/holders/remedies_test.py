@@ -1,0 +1,78 @@
+"""The remedy of a holder fits the evidence, and its command works when it is typed."""
+
+import json
+import re
+
+import pytest
+
+from tests.testkit.api import checked_fleet, machines
+from tests.testkit.api.led_fleet import QUIET
+from tests.testkit.cli import at_leader
+
+fleet = checked_fleet.fleet
+run = at_leader.run
+
+
+@pytest.fixture
+def world(fleet):
+    return fleet.world
+
+
+async def type_commands(run, output, verb):
+    """Type each line of an output that ends with a command, and return their number."""
+    lines = re.findall(rf"(?:run: |^  )caserver ({verb} .*)", output, re.MULTILINE)
+    for line in lines:
+        await run(line)
+    return len(lines)
+
+
+async def remedies(run):
+    return [holder["Remedy"] for holder in json.loads(await run("holders -format=json"))["Blockers"]["Named"]]
+
+
+@pytest.mark.parametrize("words", ["holders", "revoke -host=shop-1 -dry-run"])
+async def test_each_holder_that_is_away_has_a_dismissal_to_type(fleet, run, words):
+    await fleet.stop(await fleet.checked("web-1"), await fleet.checked("web-2"))
+    await run("cert web")
+    await fleet.pass_time(QUIET)
+    output = await run(words)
+
+    assert output.count("gone for good") == 1
+    assert await type_commands(run, output, "holders dismiss") == 3
+    assert await remedies(run) == []
+
+
+async def test_a_connected_agent_is_neither_started_nor_dismissed(fleet, run):
+    web = await fleet.checked("web-1")
+    web.follow = web.report  # it stays in contact, but ignores the new root
+    await run("rotate")
+    await fleet.pass_time(300)
+
+    found = {each["Remedy"] for each in (await fleet.survey())["Holders"] if each["Reason"] == "Silent"}
+
+    assert found == {"read the log of its agent, which is connected; if the log has no error, restart the agent"}
+
+
+async def test_a_host_that_a_restore_has_dropped_joins_again(fleet, run):
+    backup = await machines.save(fleet.world)
+    lost = await fleet.checked("web-1")
+    await machines.restore(fleet.world, backup)
+    await fleet.survey()
+    await fleet.stop(lost)
+    output = await run("holders")
+
+    assert "a restore has dropped its host, so its agent cannot log in; join the machine again" in output
+    await fleet.checked("web-1")
+    assert await type_commands(run, output, "holders dismiss") == 1
+    assert lost.id not in await run("holders")
+
+
+async def test_a_denied_service_is_allowed_only_on_a_condition(fleet, run):
+    await fleet.checked("web-1")
+    await run("services deny web")
+
+    (remedy,) = await remedies(run)
+
+    assert remedy.startswith("remove the service from its agent; only if ")
+    assert await type_commands(run, remedy, "services allow") == 1
+    assert await remedies(run) == []
