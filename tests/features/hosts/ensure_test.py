@@ -1,6 +1,7 @@
 """``invite -ensure`` is safe to repeat, and never undoes a revocation."""
 
 import json
+import re
 
 import pytest
 import pytest_asyncio
@@ -53,6 +54,21 @@ async def is_barred(world, name="web-1"):
 def json_in(text):
     """Return the document in the output of a command, which has the log of the server, too."""
     return json.JSONDecoder().raw_decode(text, text.index("{\n"))[0]
+
+
+@pytest.mark.parametrize("again", ["invite web-1 -service=web", ENSURE])
+async def test_the_advice_for_a_reimaged_host_gives_it_a_name_that_works(world, run, again):
+    await joined(world, "web-1")
+
+    advice = await run(again, None)
+    await run(re.search(r"run: caserver (.+?)\)?$", advice, re.MULTILINE)[1])
+
+    read(await join(world, proof(world, key=OTHER_KEY), _join_token(json_in(await run(f"{again} -format=json")))))
+    assert "web-1 has joined" in await run(ENSURE)
+
+
+def _join_token(answer):
+    return answer.get("Host", answer)["JoinToken"]
 
 
 async def test_a_host_that_has_joined_gets_no_secret_and_causes_no_write(fleet, world, run):

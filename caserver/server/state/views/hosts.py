@@ -6,6 +6,7 @@ import re
 
 from caserver.common.text.quoting import printable
 from caserver.errors import Conflict, InvalidRequest, NotFound
+from caserver.remedies import outside, run
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import Host, Principal
@@ -40,10 +41,9 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
             "'.', '-' and '_', begin with a letter or digit, and use no UUID"
         )
     if others := sorted(each.id for each in acl.hosts_named(name) if each.id != host_id):
-        raise Conflict(
-            f'a host or join token has the name "{name}" already; choose another name, '
-            f"or first run: caserver hosts delete -id={others[0]}"
-        )
+        free = run("hosts delete -rejoin", others[0], to="free the name")  # without -rejoin, it would stay barred
+        remedy = outside("choose another name").otherwise(free, "if that host is gone or has lost its key")
+        raise Conflict(f'a host or join token has the name "{name}" already').with_remedy(remedy)
 
 
 def host_title(host: Host) -> str:
