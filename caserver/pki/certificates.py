@@ -25,6 +25,7 @@ from msgspec import Struct
 
 from caserver.common.key_types import PrivateKey
 from caserver.common.text.forms import WrongForm, certificates
+from caserver.common.text.pem import NO_PEM, path_hint
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
@@ -125,7 +126,7 @@ def load_certificate(pem: str) -> x509.Certificate:
     """Parse one PEM certificate; InvalidConfig with Consul's text if it is not one."""
     label = _PEM_LABEL.search(pem)
     if label is None:
-        raise InvalidConfig("error parsing root fingerprint: no PEM-encoded data found")
+        raise InvalidConfig(f"error parsing root fingerprint: {NO_PEM}{path_hint(pem)}")
     if label[1] != "CERTIFICATE":
         raise InvalidConfig("error parsing root fingerprint: first PEM-block should be CERTIFICATE type")
     try:

@@ -114,7 +114,7 @@ def _private_block(text: str) -> str:
     except pem.EncryptedKey as exc:
         raise InvalidConfig(f"{_HEADING}: {exc}; {_CONVERT}") from None
     except ValueError as exc:
-        raise InvalidConfig(f"{_HEADING}: {exc}") from None
+        raise InvalidConfig(f"{_HEADING}: {exc}{pem.path_hint(text)}") from None
 
 
 def public_key_fault(key: object) -> str | None:

@@ -20,7 +20,7 @@ from caserver.cli.apply.services import Services
 from caserver.cli.calls.api import CallFailed
 from caserver.common.settings.document import SUFFIXES, Document, read_declarations
 from caserver.common.settings.sources import Keys, Settings, files_in
-from caserver.common.text.fields import Fault, fold
+from caserver.common.text.fields import Fault
 from caserver.errors import ErrorCode
 
 # In the order of their writes. A service may need a new setting of the CA, and policies decide the caller's access.
@@ -28,8 +28,7 @@ KINDS: tuple[Kind[OfAnyKind, OfAnyKind], ...] = (CASettings(), Services(), JWTIs
 _FILE_MAX = 32 << 20  # bytes; enough for the export of a cluster at its limits
 # Keys that show the file of a program.
 OF_SERVERS = frozenset({"data_dir", "peer", "connect"})
-OF_WORKLOADS = frozenset({"workload", "servers", "join_file", "state_dir"})
-_OF_PROGRAMS = OF_SERVERS | OF_WORKLOADS
+_OF_PROGRAMS = OF_SERVERS | {"workload", "servers", "join_file", "state_dir"}
 # Blocks that people may expect. A file that is applied again must not let a revoked host or a thief back in.
 _NEVER = {
     "host": "caserver invite",
@@ -93,11 +92,11 @@ def _differences(
 def read_mesh(paths: Sequence[str]) -> Mesh:
     """Read files, and the files in directories; FaultyConfig with all faults."""
     listing = Settings(Keys((), (), ()))
-    documents = _documents(paths, listing)
+    found = documents(paths, listing)
     mesh = Mesh(gaps=listing.warnings)
     for fault in listing.faults:
         mesh.faults.add(fault)
-    for document in documents:
+    for document in found:
         for fault in document.faults:
             mesh.faults.add(fault, document.name)
         if not _read_file(mesh, Block(document, (), document.values, mesh.faults)):
@@ -108,25 +107,11 @@ def read_mesh(paths: Sequence[str]) -> Mesh:
     return mesh
 
 
-def declares_mesh(paths: Sequence[str]) -> bool:
-    """Return whether files have blocks of a mesh, and no key of a program."""
-    documents = _documents(paths, Settings(Keys((), (), ())))
-    keys = {key for document in documents for key, value in document.values.items() if not _is_of_consul(key, value)}
-    return keys.isdisjoint(_OF_PROGRAMS) and any(fold(kind.key) in map(fold, keys) for kind in KINDS)
-
-
-def _is_of_consul(key: str, value: object) -> bool:
-    """Return whether a block registers a service with Consul's agent. A server ignores it, and it has no label."""
-    tables = value if isinstance(value, list) else [value]
-    members = (member for table in tables if isinstance(table, dict) for member in table.values())
-    return key == Services.key and not all(isinstance(member, dict | list) for member in members)
-
-
-def _documents(paths: Sequence[str], listing: Settings) -> list[Document]:
+def documents(paths: Sequence[str], listing: Settings | None = None) -> list[Document]:
     """Read the files. A broken link in a directory is a fault, so that -prune does not delete the objects of its file."""
     links = (link for path in paths for link in sorted(Path(path).glob("[!.]*")) if link.suffix in SUFFIXES)
     broken = (link for link in links if not os.path.exists(link))  # noqa: PTH110 - never raises
-    files = dict.fromkeys((*files_in(paths, listing), *broken))
+    files = dict.fromkeys((*files_in(paths, listing or Settings(Keys((), (), ()))), *broken))
     return [read_declarations(path, listed=[hcl.REPEATED], limit=_FILE_MAX) for path in files]
 
 

@@ -1,25 +1,23 @@
-"""``caserver validate``: check the files of a server, of a workload agent, or for ``apply``."""
+"""``caserver validate``: check the files of a server, a workload agent or the signer, or those for ``apply``."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
 
-from caserver.cli.apply.mesh import OF_SERVERS, OF_WORKLOADS, declares_mesh, read_mesh
+from caserver.cli.apply.mesh import read_mesh
 from caserver.cli.calls.api import client_settings
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, listed_faults, show
 from caserver.cli.printers.results import conclude
+from caserver.cli.programs.file_kinds import FileKind, kind_of
 from caserver.cli.programs.server_config import load
-from caserver.common.settings.sources import Keys, gather
 from caserver.errors import InvalidConfig
-from caserver.host.workload.settings import read_settings
+from caserver.host.signer import settings as signer
+from caserver.host.workload import settings as workload
 from caserver.server.config.device_settings import missing_parts
 
-_GUESS = (
-    "Note: these files were checked as those of a server, because no readable key shows their kind. "
-    "For a file that declares the mesh, run: caserver apply -dry-run FILE"
-)
+_GUESS = "Note: these files were checked as those of a server, because no readable key shows their kind."
 
 
 def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -39,18 +37,20 @@ def validate(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     """Check the files of any kind, which their keys tell apart; InvalidConfig for faults."""
+    paths = [*parsed.texts("config-file"), *parsed.arguments]
     try:
         config = load(parsed, environ, parsed.arguments, check_expiry=True)
     except InvalidConfig:
-        paths = [*parsed.texts("config-file"), *parsed.arguments]
         again = [each for each in paths if os.path.isfile(each) or os.path.isdir(each)]  # noqa: PTH112, PTH113 - never raise
-        if declares_mesh(again):
-            return read_mesh(paths).warnings_alone()
-        keys = gather(again, flags={}, environ={}, keys=Keys((), (), ())).values.keys()  # a pipe cannot be read twice
-        if again and not keys & (OF_SERVERS | OF_WORKLOADS):
+        kind = kind_of(again)  # a pipe cannot be read twice
+        if kind is None and again:
             complain(_GUESS)
-        if keys & OF_SERVERS or not keys & OF_WORKLOADS:
+        if kind in {None, FileKind.SERVER}:
             raise
     else:
         return [*config.warnings, *missing_parts(config.connect.pkcs11, config.connect.ca_provider)]
-    return read_settings(paths, client=client_settings(parsed, environ)).warnings
+    if kind is FileKind.MESH:
+        return read_mesh(paths).warnings_alone()
+    if kind is FileKind.SIGNER:
+        return signer.read_settings(paths, environ, runs_here=False).warnings
+    return workload.read_settings(paths, client=client_settings(parsed, environ)).warnings

@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fault
@@ -28,6 +28,12 @@ SUFFIXES = (".hcl", ".json")
 DIRECTORY = "${dir}"  # in a file, it stands for the directory of that file
 MAX_BYTES = 1 << 20  # real configuration files have a few kilobytes
 _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
+# Of a file that declares objects. A cluster stores 16 MiB of rules, in which a block takes over 100 bytes, and a key 10.
+BLOCKS_MAX = 200_000  # also for the items of one list
+KEYS_MAX = 2_000_000
+_CONFLICT = r"(?:<{7}|={7}|>{7}|\|{7})(?=\s|$)"  # git's marks, at the beginning of a line
+_RESOLVE = "resolve the merge conflict, and remove its marks"
+_LEADING_KEY = re.compile(r'^([ \t]*+)"?([\w-]++)"?[ \t]*+(?:[={:"]|\w+ *+\{)', re.MULTILINE)
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
 _TOKENS = r"""
       (?P<skip> (?> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )+ ) )
@@ -48,6 +54,7 @@ _END = "end of file"
 _SYNTAX_REMEDY = "check quotes, commas and braces up to here"
 _JSON_STRING = re.compile(r'"(?>(?:[^"\\\n]++|\\.)*)"?')
 _NOT_JSON = (  # outside of strings
+    (rf"(?m)^{_CONFLICT}", _RESOLVE),
     (r"```", "remove the lines with ```"),
     (r"//|/\*|#", "remove the comments, which JSON does not have"),
     (r",\s*+[]}]", "remove the comma before a closing bracket"),
@@ -67,6 +74,7 @@ class Document(Struct, frozen=True):
     values: Mapping[str, object] = field(default_factory=dict)  # may hold keys and secrets
     lines: Mapping[KeyPath, int] = field(default_factory=dict)  # line of each key; empty for JSON
     faults: tuple[Fault, ...] = ()
+    apparent_keys: tuple[str, ...] = ()  # of declarations that cannot be read: the keys on the least indented lines
 
     __repr__ = object.__repr__  # hides the secrets
 
@@ -90,10 +98,21 @@ def read_declarations(path: Path, *, listed: Collection[str], limit: int) -> Doc
     if isinstance(text, Document):
         return text
     reader = _Declarations(str(path), text, listed)
-    if suffix == ".hcl":
-        return _read(str(path), reader)
-    found = parse_json(str(path), text, max_values=limit)
-    return found if found.faults else Document(found.name, found.values, reader.lines_of_json())
+    try:
+        if suffix == ".hcl":
+            found = _read(str(path), reader)
+        else:
+            lines = reader.lines_of_json()  # first, because it limits the memory
+            found = structs.replace(parse_json(str(path), text, max_values=limit), lines=lines)
+    except _TooMany as exc:
+        found = _failed(str(path), f"has more than {exc}, which no cluster can store", "check what has written it")
+    return found if found.values else structs.replace(found, apparent_keys=_apparent_keys(text))
+
+
+def _apparent_keys(text: str) -> tuple[str, ...]:
+    found = _LEADING_KEY.findall(text, 0, MAX_BYTES)
+    least = min((len(indent) for indent, _ in found), default=0)
+    return tuple(dict.fromkeys(key for indent, key in found if len(indent) == least))
 
 
 def _text_of(path: Path, suffix: str, limit: int) -> str | Document:
@@ -196,6 +215,10 @@ class _SyntaxFault(Exception):
         self.fault = fault
 
 
+class _TooMany(Exception):
+    """The text exceeds a limit; the argument names it."""
+
+
 class _Token(Struct, frozen=True):
     kind: str  # string, heredoc or word; a sign is its own kind
     text: str
@@ -273,6 +296,8 @@ class _HCL:
     def _syntax_fault(self, at: int, problem: str, remedy: str) -> _SyntaxFault:
         line = self._line(at)
         column = at - (self._line_ends[line - 2] if line > 1 else -1)
+        if re.compile(_CONFLICT).match(self._text, at - column + 1):
+            problem, remedy = "the line is a mark of a merge conflict", _RESOLVE
         return _SyntaxFault(Fault(f"{self._name}:{line}:{column}", problem, remedy))
 
     def _line(self, at: int) -> int:
@@ -426,27 +451,48 @@ class _HCL:
 
 
 class _Declarations(_HCL):
-    """Reader that knows the line of each item of a list."""
+    """Reader of a large text. It knows the line of each item of a list, and stops before the memory runs out."""
 
     def __init__(self, name: str, text: str, listed: Collection[str]) -> None:
         super().__init__(name, text, is_file=False)
         self._listed = listed
+        self._block_count = self._key_count = 0
 
     def lines_of_json(self) -> Mapping[KeyPath, int]:
         """Return the lines of the keys in valid JSON, which is nearly a value of HCL."""
-        with suppress(_SyntaxFault):
+        with suppress(_SyntaxFault, RecursionError):
             self._advance()
             self._value(())
         return self.lines
 
     def _outer_table(self, target: dict[str, object], path: KeyPath, line: int) -> dict[str, object]:
         self._blocks.add(path)  # an empty block of the same kind may follow
+        if path[-1] not in target:
+            self._count_block()
         return super()._outer_table(target, path, line)
 
     def _item(self, path: KeyPath, earlier: int, line: int) -> KeyPath:
+        if earlier >= BLOCKS_MAX:
+            raise _TooMany(f"{BLOCKS_MAX:,} items in one list")
         item = (*path, str(earlier + 1))
-        self.lines[item] = line
+        if len(self.lines) < KEYS_MAX // 2:  # to save memory, later items have the line of their list
+            self.lines[item] = line
         return item
+
+    def _table(self, path: KeyPath) -> dict[str, object]:
+        self._count_block()
+        return super()._table(path)
+
+    def _key(self) -> str:
+        self._key_count += 1
+        if self._key_count > KEYS_MAX:
+            raise _TooMany(f"{KEYS_MAX:,} keys")
+        return super()._key()
+
+    def _count_block(self) -> None:
+        self._block_count += 1
+        if self._block_count > BLOCKS_MAX:
+            raise _TooMany(f"{BLOCKS_MAX:,} blocks")
 
 
 class _PolicyHCL(_HCL):

@@ -409,4 +409,4 @@ def refusal(text: str, wanted: str) -> WrongForm:
         return WrongForm(f"there is no {wanted}, but a PEM block {blocks[0].label}")
     if "caserver-partner-" in text:
         return WrongForm("it is a partner string", "give it to `caserver partners add` as @FILE, without -profile")
-    return WrongForm(pem.NO_PEM)
+    return WrongForm(pem.NO_PEM, pem.TEXT_NOT_PATH if pem.is_path(text) else _ANY_FORM)

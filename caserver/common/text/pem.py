@@ -20,6 +20,8 @@ _CHAIN_LABELS = (*CERTIFICATE_LABELS, TRUSTED_LABEL, *PKCS7_LABELS)
 REQUEST_LABELS = ("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")
 KEY_LABELS = ("PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY", "ENCRYPTED PRIVATE KEY")
 NO_PEM = "no PEM-encoded data found"  # Consul's text
+TEXT_NOT_PATH = "the value looks like a path, but must be the text of that file"
+_PATH = re.compile(r"(?:@|file:|~|\.{0,2})/[^\n+=]{1,1000}|[^\n]{1,1000}\.(?:pem|key|crt|cer|cert|pub)")
 
 # A block in a comment is disabled; base64 may begin with //. For OpenSSL and Go, any text before BEGIN disables a certificate.
 _COMMENT = re.compile(r"^[ \t]*+(?:#|;|//[ -]).*", re.MULTILINE)
@@ -152,6 +154,17 @@ def only(text: str, labels: Container[str], kind: str) -> Block:
     if others:
         raise ValueError(f"there are {1 + len(others)} {kind}s instead of one")
     return first
+
+
+def is_path(text: str) -> bool:
+    """Return whether a value that should be PEM looks like the path of a file."""
+    return bool(_PATH.fullmatch(text.strip()))
+
+
+def path_hint(text: str) -> str:
+    """Return the end of a message for a setting of the CA that has a path instead of PEM; otherwise an empty text."""
+    how = "paste it between the lines <<EOF and EOF, or write @ before the path for `caserver config set`"
+    return f"; {TEXT_NOT_PATH}: {how}" if is_path(text) else ""
 
 
 def _enabled(text: str) -> list[Block]:

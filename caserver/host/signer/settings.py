@@ -138,15 +138,18 @@ class Settings(Struct, frozen=True):
         return bool(self.rules.accounts or self.rules.prefixes) or not self.secrets
 
 
-def read_settings(paths: Sequence[str], environ: Mapping[str, str]) -> Settings:
-    """Read files or directories of files; InvalidConfig with one fault a line. ``environ`` names the API server in a pod."""
+def read_settings(paths: Sequence[str], environ: Mapping[str, str], *, runs_here: bool = True) -> Settings:
+    """Read files or directories of files; InvalidConfig with one fault a line. ``environ`` names the API server in a pod.
+
+    Unless the signer ``runs_here``, the values that Kubernetes gives to its pod may be missing.
+    """
     merged = sources.gather(paths, flags={}, environ={}, keys=file_keys(SETTINGS))
     top = Fields(merged.values, exact=True)
     refresh_after = read_seconds(top, "refresh_after", low=REFRESH_MARGIN, high=_REFRESH_MAX)
     secrets = read_secret_blocks(top)
     settings = Settings(
         access=read_access(top, ClientSettings()),
-        endpoint=_endpoint(top, environ, needs_namespace=bool(secrets)),
+        endpoint=_endpoint(top, environ, needs_namespace=bool(secrets) and runs_here, needs_address=runs_here),
         rules=read_rules(top),
         signer_name=_signer_name(top),
         cluster_name=top.text("cluster_name") or "",
@@ -178,15 +181,15 @@ def _signer_name(top: Fields) -> str:
     return name
 
 
-def _endpoint(top: Fields, environ: Mapping[str, str], *, needs_namespace: bool) -> APIServer:
+def _endpoint(top: Fields, environ: Mapping[str, str], *, needs_namespace: bool, needs_address: bool) -> APIServer:
     fields = Fields(top.mapping("kubernetes"), where="kubernetes", exact=True)
     host, port = environ.get("KUBERNETES_SERVICE_HOST", ""), environ.get("KUBERNETES_SERVICE_PORT", "443")
     address = fields.text("address") or (host and f"https://{f'[{host}]' if ':' in host else host}:{port}")
-    if not address:
+    if needs_address and not address:
         fields.fault(
             "address", "missing", 'run the signer in a pod, or add kubernetes { address = "https://HOST:PORT" }'
         )
-    elif not re.fullmatch(r"https://[^\s/?#@]+(/[^\s?#]*)?", address):
+    elif address and not re.fullmatch(r"https://[^\s/?#@]+(/[^\s?#]*)?", address):
         fields.fault("address", "not the URL of an API server", 'write it as "https://HOST:PORT"')
     ca_file, token_file = absolute_path(fields, "ca_file"), absolute_path(fields, "token_file")
     namespace = fields.text("namespace") or (_own_namespace() if needs_namespace else "")

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from caserver.common.text import forms
-from caserver.common.text.pem import NO_PEM, has_certificate, without_keys
+from caserver.common.text.pem import NO_PEM, TEXT_NOT_PATH, has_certificate, is_path, without_keys
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
 from caserver.pki.certificates import certificates_fault
@@ -116,6 +116,8 @@ def _form_hint(text: str) -> str:
         return "\nIt is JSON; give a key set in JWKS."
     if not text.strip():
         return "\nIt is empty, or has only a private key; `openssl pkey -pubout` prints the public key."
+    if is_path(text):
+        return f"\n{TEXT_NOT_PATH.capitalize()}."
     found = forms.refusal(text, "public key")
     return "" if found.cause == NO_PEM or "PUBLIC KEY" in text or has_certificate(text) else f"\n{found}"
 

@@ -211,12 +211,14 @@ def test_a_lifetime_that_no_cluster_allows_is_a_fault(validate):
     ]
 
 
-@pytest.mark.parametrize(("text", "is_guess"), [("", True), ('servce "db" {}', True), ("data_dir = 1", False)])
+@pytest.mark.parametrize(
+    ("text", "is_guess"), [("", True), ("xyz {}", True), ('servce "db" {}', False), ("data_dir = 1", False)]
+)
 def test_the_command_says_when_it_has_guessed_the_kind_of_a_file(tmp_path, capsys, text, is_guess):
     (tmp_path / "mesh.hcl").write_text(text)
 
     assert main(["validate", str(tmp_path)], {}) == 1
-    assert ("caserver apply -dry-run FILE" in capsys.readouterr().err) is is_guess
+    assert ("checked as those of a server" in capsys.readouterr().err) is is_guess
 
 
 def test_a_link_that_cannot_be_followed_is_a_fault(validate, tmp_path):

@@ -1,0 +1,130 @@
+"""``validate`` recognizes each kind of our files, also a broken one, and names the true cause of a refusal."""
+
+import json
+
+import pytest
+
+from caserver.cli import main
+from caserver.common.settings.document import BLOCKS_MAX
+from tests.testkit.keys import key_pem
+
+SERVER = 'data_dir = "/d"\nconnect {\n  enabled = true\n}\n'
+WORKLOAD = 'servers = ["ca1:8500"]\nworkload "web" {\n  directory = "${dir}/web"\n}\n'
+SIGNER = 'servers = ["https://ca1:8501"]\nsecret "shop/web-tls" {\n  service = "web"\n}\n'
+POD_SIGNER = 'servers = ["https://ca1:8501"]\nservice "web" {\n  accounts = ["shop/web"]\n}\n'
+MESH = """\
+auth_method "ci" {
+  config {
+    jwks_url = "https://example.org/keys"
+    bound_issuer = "https://example.org"
+    bound_audiences = ["ca"]
+  }
+  binding_rule { bind_name = "web" }
+  binding_rule { bind_name = "db" }
+}
+"""
+KINDS = {"server": SERVER, "workload": WORKLOAD, "signer": SIGNER, "signer of pods": POD_SIGNER, "mesh": MESH}
+each_kind = pytest.mark.parametrize("text", KINDS.values(), ids=KINDS)
+
+
+@pytest.fixture
+def faults(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def validating(text, name="a.hcl"):
+        (tmp_path / name).write_text(text)
+        code = main(["validate", "-format=json", name], {})
+        out, err = capsys.readouterr()
+        found = json.loads(out)["Faults"]
+        assert (code, "Note:" in err) == (int(bool(found)), False)
+        return found
+
+    return validating
+
+
+@each_kind
+def test_a_sound_file_is_valid(faults, text):
+    assert faults(text) == []
+
+
+@each_kind
+def test_a_missing_brace_is_the_only_fault(faults, text):
+    (fault,) = faults(text.removesuffix("}\n"))
+
+    assert 'unexpected end of file, expected a key or "}"' in fault
+
+
+@each_kind
+@pytest.mark.parametrize("mark", ["<<<<<<< HEAD", "=======", ">>>>>>> main", "||||||| base"])
+def test_a_merge_conflict_is_named(faults, text, mark):
+    assert faults(f"{mark}\n{text}") == [
+        "a.hcl:1:1: the line is a mark of a merge conflict; resolve the merge conflict, and remove its marks"
+    ]
+
+
+def test_a_merge_conflict_in_json_is_named(faults):
+    (fault,) = faults('{\n<<<<<<< HEAD\n  "ca": {}\n=======\n>>>>>>> main\n}', "a.json")
+
+    assert "resolve the merge conflict" in fault
+
+
+@pytest.mark.parametrize(
+    ("text", "wrong", "right"),
+    [
+        ('servce "db" {}', "servce", "service"),
+        ('services "db" {}', "services", "service"),
+        ('polcy "p" { rules = "" }', "polcy", "policy"),
+        ('worklod "web" { directory = "/w" }', "worklod", "workload"),
+        (SIGNER.replace("secret", "secrets"), "secrets", "secret"),
+        ('data_dr = "/d"', "data_dr", "data_dir"),
+    ],
+)
+def test_the_advice_for_a_misspelt_key_makes_the_file_valid(faults, text, wrong, right):
+    assert f'{wrong}: unknown key; did you mean "{right}"?' in "\n".join(faults(text))
+    assert faults(text.replace(wrong, right)) == []
+
+
+def test_the_file_of_a_signer_is_checked(faults):
+    (fault,) = faults(SIGNER.replace("shop/web-tls", "web-tls"))
+
+    assert "not the name of a Secret" in fault
+
+
+@pytest.mark.parametrize("path", ["/opt/ca/key.pem", "key.pem", "${dir}/key"])
+def test_a_path_instead_of_a_key_is_named(faults, path):
+    text = 'data_dir = "/d"\nconnect {{\nenabled = true\nca_config {{\nprivate_key = {}\n}}\n}}\n'.format
+
+    (fault,) = faults(text(f'"{path}"'))
+
+    assert "looks like a path, but must be the text of that file: paste it between the lines <<EOF and EOF" in fault
+    assert faults(text(f"<<EOF\n{key_pem('ec-256')}EOF")) == []
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"ca_config": {"private_key": key_pem("ec-256"), "root_cert": "/opt/root.pem"}},
+        {"ca_provider": "vault", "ca_config": {"address": "https://vault:8200", "token": "t", "ca_cert": "ca.crt"}},
+    ],
+    ids=["root_cert", "ca_cert"],
+)
+def test_a_path_instead_of_a_certificate_is_named(faults, settings):
+    text = json.dumps({"data_dir": "/d", "connect": {"enabled": True, **settings}})
+
+    assert "looks like a path" in "".join(faults(text, "a.json"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "start", "piece", "limit"),
+    [
+        ("a.hcl", "", 'service "s{}" {{}}\n', "200,000 blocks"),
+        ("a.hcl", 'service "s" { dns_names = [', '"{}",', "200,000 items in one list"),
+        ("a.json", '{\n"service": {\n', ' "s{}": {{}},\n', "200,000 blocks"),
+    ],
+    ids=["blocks", "items", "JSON"],
+)
+def test_a_file_beyond_the_size_of_any_cluster_is_refused(faults, name, start, piece, limit):
+    (fault,) = faults(start + "".join(map(piece.format, range(BLOCKS_MAX + 1))), name)
+
+    assert f"{name}: has more than {limit}" in fault
