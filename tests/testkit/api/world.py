@@ -181,12 +181,13 @@ async def running(
     clock: ManualClock | None = None,
     keyring: Keyring = KEYRING,
     flags: dict[str, object] | None = None,
+    parts_of: Callable[[str], dict[str, Any]] = lambda _: {},
     **parts: Any,
 ) -> AsyncIterator[World]:
     """Run the server ``node`` in a cluster with this leader. With Connect enabled, its CA is initialized.
 
     ``certificate`` is the validity of the HTTPS certificates. With it, all servers run. ``flags`` are further settings,
-    and ``parts`` further arguments of the assembly.
+    ``parts`` further arguments of the assembly, and ``parts_of`` returns those of one server.
     """
     clock = clock or ManualClock(start)
     entropy, hop, reset, reloads = SeededEntropy(seed), LocalHop(), FakeReset(), Reloads()
@@ -217,7 +218,7 @@ async def running(
             reset=reset,
             reload=reloads.reload,
             certificate=lambda: certificate,
-            **parts,
+            **parts | parts_of(each.node),
         )
         names = ("authority", "leaf cache", "leader watch") if each is log else ("authority", "leader watch")
         tasks += [asyncio.ensure_future(own.background[name]()) for name in names]
