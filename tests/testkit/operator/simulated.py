@@ -63,11 +63,14 @@ class Simulated:
         def sleep(seconds: float) -> None:
             asyncio.run_coroutine_threadsafe(self._pause(seconds), loop).result()
 
+        index = self.fleet.state.index
         with timed_by(CommandClock(self.clock.now, self.clock.monotonic, sleep)):
             command = asyncio.ensure_future(asyncio.to_thread(typed, words, environ))
         while not (await asyncio.wait([command], timeout=_BLOCKED_AFTER))[0]:
             if self.world.server._responder._running and not self._is_pausing:
                 await self.clock.advance(0.5)
+        if self.fleet.state.index != index:
+            await self.fleet.pass_time(0)  # the change wakes the agents
         return command.result()
 
     async def _pause(self, seconds: float) -> None:
