@@ -75,7 +75,7 @@ def _printer_for(spelling: str, environ: Mapping[str, str]) -> Printer:
 
 
 def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[str, str]) -> int:
-    usage = printer().usage(command.words, command.synopsis, command.example)
+    usage = _usage(command)
     if arguments and not arguments[0].startswith("-") and subcommands(command.words) and not command.arguments:
         word = arguments[0]
         complain(
@@ -107,6 +107,12 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     except InvalidConfig as exc:
         complain(listed_faults("The configuration has faults:", exc))
     return EXIT_FAILED
+
+
+def _usage(command: Command) -> str:
+    """Return the lines that follow the message of a misuse."""
+    example = [f"Example: {command.example}"] if command.example else []
+    return "\n".join([command.synopsis, *example, f"Options: caserver {command.words} -h"])
 
 
 def _require_system(command: Command, parsed: Parsed) -> None:

@@ -45,5 +45,5 @@ async def waiting_reader(member: Member, service: str) -> Awaitable[object]:
 
 
 async def refused(read: Awaitable[object]) -> None:
-    with pytest.raises(PermissionDenied, match="caserver connect ca allow"):
+    with pytest.raises(PermissionDenied, match="caserver services allow"):
         await asyncio.wait_for(read, HANG_LIMIT)

@@ -116,7 +116,7 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
     assert re.search(r"Intermediate +364d.* left\nCSR +waits", printed)
     assert re.search(r"WARN +chains", printed)
     assert "The root stays; its intermediate is renewed" in printed
-    assert re.search(r"you +Intermediate below root .+ connect ca csr", printed)
+    assert re.search(r"you +Intermediate below root .+ roots csr", printed)
     if digest == "sha256":
         all_compared("guides/external-root.md")
 

@@ -140,7 +140,7 @@ def test_refused_imports_change_nothing(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         cluster.start(first, second)
         cluster.wait_for_log("it has generation 0", second)
-        cluster.wait_for_log("missed a `caserver operator recover import`", first)
+        cluster.wait_for_log("missed a `caserver recover import`", first)
         assert all(node.running for node in (first, second))
         for node in (first, second):
             cluster.kill(node)

@@ -12,7 +12,7 @@ from tests.testkit.spellings import with_short_names
 PACKAGE = Path(caserver.__file__).parent
 # The first words of long spellings, which a message could complete from a variable.
 BEGINNING = re.compile(
-    r"caserver (connect|operator|snapshot)\b|caserver acl (?!bootstrap|enable|disable)|\bconnect ca\b"
+    r"caserver (connect |operator|snapshot)|caserver acl (?!bootstrap|enable|disable)|\bconnect ca\b"
 )
 WITH_LONG_SPELLINGS = {
     "commands.py",

@@ -38,8 +38,13 @@ def _given_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
     return parsed.text("token-file") or variable(environ, "HTTP_TOKEN_FILE")
 
 
+def has_other_token(parsed: Parsed, environ: Mapping[str, str]) -> bool:
+    """Return whether the caller acts with another token than the one in the file."""
+    return bool(_given_file(parsed, environ)) and not token_file(parsed, environ)
+
+
 def _replace_own_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    if _given_file(parsed, environ) and not token_file(parsed, environ):  # the file has another token than the caller's
+    if has_other_token(parsed, environ):
         raise UsageError(
             "this command replaces a token in a file, but you have set -token or CASERVER_HTTP_TOKEN; "
             "save the token in a file, and give that file with -token-file"

@@ -27,6 +27,7 @@ _PLAIN = HostPrinter()
 _SILENT_MIN = 2 * 3600  # seconds; a short outage must not make a running host look gone
 _REJOIN = {"rejoin": "true"}
 _LISTING = Action("read the list of hosts")
+_Match = Callable[[list["HostAnswer"], str], list[str]]
 
 
 def read_hosts(acl: ACL) -> list[HostAnswer]:
@@ -51,7 +52,7 @@ def _match_name_or_id(hosts: list[HostAnswer], name: str) -> list[str]:
     return [host["ID"] for host in hosts if host["ID"].startswith(name.lower())]
 
 
-def selected_id(acl: ACL, match: Callable[[list[HostAnswer], str], list[str]] = _match_name_or_id) -> str:
+def selected_id(acl: ACL, match: _Match = _match_name_or_id) -> str:
     """Return the ID of the host that -id or -name selects. ``match`` finds the hosts for -name."""
     action = Action("find the host")
     if {"id", "name"} <= acl.parsed.given.keys():
@@ -68,7 +69,7 @@ def selected_id(acl: ACL, match: Callable[[list[HostAnswer], str], list[str]] = 
     return found[0]
 
 
-def given_change(parsed: Parsed) -> HostChange:
+def _given_change(parsed: Parsed) -> HostChange:
     """Return the members whose flags were given, even if empty: the server judges them."""
     change: HostChange = {}
     if "new-name" in parsed.given:
@@ -83,29 +84,18 @@ def given_change(parsed: Parsed) -> HostChange:
     return change
 
 
-def has_names(change: HostChange) -> bool:
-    """Return whether a change replaces the names or addresses in leaves."""
-    return "DNSNames" in change or "IPAddresses" in change
-
-
-def change_host(acl: ACL, host_id: str, change: HostChange, printer: HostPrinter) -> HostAnswer:
-    """Send a change, then print and return the host."""
-    host = acl.ask(
-        Action('update host "{host_id}"', host_id=host_id), routes.PUT_ACL_HOST_BY_ID.of(host_id), body=change
-    )
+def update_host(acl: ACL, printer: HostPrinter, match: _Match = _match_name_or_id) -> None:
+    """Change a host, and warn of the services and names that it loses."""
+    change = _given_change(acl.parsed)
+    host_id = selected_id(acl, match)
+    before = read_hosts(acl) if change.keys() & {"Services", "DNSNames", "IPAddresses"} else []
+    action = Action('update host "{host_id}"', host_id=host_id)
+    host = acl.ask(action, routes.PUT_ACL_HOST_BY_ID.of(host_id), body=change)
     acl.show(host, lambda shown, _: printer.written(shown))
     warn(host.get("Warnings", []))
-    return host
-
-
-def _update_host(acl: ACL) -> None:
-    change = given_change(acl.parsed)
-    host_id = selected_id(acl)
-    before = read_hosts(acl) if has_names(change) or "Services" in change else []
-    host = change_host(acl, host_id, change, _PLAIN)
     if former := with_id(before, host["ID"]):
         _warn_of_lost_services(former, host)
-        warn_of_changed_names(former, host)
+        _warn_of_changed_names(former, host)
 
 
 def _warn_of_lost_services(former: HostAnswer, host: HostAnswer) -> None:
@@ -126,7 +116,7 @@ def _warn_of_lost_services(former: HostAnswer, host: HostAnswer) -> None:
     complain(f"To keep {', '.join(lost)}, run:\n    {command}")
 
 
-def warn_of_changed_names(former: HostAnswer, host: HostAnswer) -> None:
+def _warn_of_changed_names(former: HostAnswer, host: HostAnswer) -> None:
     """Warn if the leaves of a host lose a name, or get their new names late."""
     if not former["Joined"] or leaf_names(former) == leaf_names(host):
         return
@@ -289,7 +279,7 @@ COMMANDS = (
         "Change the services or names of a host. This also works before the host has joined. Fields without a flag stay as they are. Leaves with a removed service or name stay valid until "
         "they expire.",
         "hosts update web-1 -service=web -service=db",
-        _update_host,
+        partial(update_host, printer=_PLAIN),
         *_SELECT,
         Flag(
             "service",

@@ -52,10 +52,6 @@ class InvitePrinter:
             invited = f"{host['Uses']} hosts"
         return host.get("Join") or host.get("JoinToken") or f"Invited {invited} to run {', '.join(host['Services'])}."
 
-    def advise(self, host: HostAnswer, out: str) -> None:
-        """Print what to do on the host. ``out`` is the file with the secret, if there is one."""
-        complain(_next_steps(host, out))
-
 
 class _Ensured(TypedDict):
     """The JSON of -ensure."""
@@ -128,7 +124,7 @@ def _create_join_token(acl: ACL, printer: InvitePrinter) -> None:
 
     created = deliver(acl, request, lambda host, _: printer.invitation(host))
     if acl.parsed.text("format") != "json":
-        printer.advise(created, acl.parsed.text("out"))
+        complain(_next_steps(created, acl.parsed.text("out")))
 
 
 class _HasJoined(Exception):
@@ -161,7 +157,7 @@ def _ensure(acl: ACL, printer: InvitePrinter) -> None:
         _show_joined(acl, joined.answer)
         return
     if acl.parsed.text("format") != "json":
-        printer.advise(created["Host"], acl.parsed.text("out"))
+        complain(_next_steps(created["Host"], acl.parsed.text("out")))
 
 
 def _ask_for_invitation(acl: ACL, name: str, document: InvitationRequest) -> InvitationAnswer:

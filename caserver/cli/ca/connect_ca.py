@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -38,8 +37,6 @@ TOP_LEVEL: Mapping[str, object] = {
 }
 _BY_HAND = "\nNothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
 FORCE = "ForceWithoutCrossSigning"
-
-LeafPrinter = Callable[[Parsed, "Leaf", Answer], None]
 
 
 def _get_config(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -124,7 +121,7 @@ def _own_intermediates(root: Root) -> list[str]:
         return []
 
 
-def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) -> None:
+def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, tell: Callable[[str], None] = say) -> None:
     """Get the leaf and the key of a service."""
     if len(parsed.arguments) != 1:
         raise UsageError("name one service: caserver cert <service>")
@@ -132,10 +129,10 @@ def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter
     answer = API(parsed, environ).send(Action("get the leaf certificate"), route)
     leaf = route.decode(answer)
     _save(parsed, leaf)
-    printer(parsed, leaf, answer)
+    _print_leaf(parsed, leaf, answer, tell)
 
 
-def sign(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) -> None:
+def sign(parsed: Parsed, environ: Mapping[str, str], *, tell: Callable[[str], None] = say) -> None:
     """Get a leaf for the CSR in a file."""
     name = parsed.text("csr-file") or (parsed.arguments[0] if parsed.arguments else "")
     if not name:
@@ -158,7 +155,7 @@ def sign(parsed: Parsed, environ: Mapping[str, str], *, printer: LeafPrinter) ->
     if isinstance(leaf, list):
         raise CommandFailed("The server has answered one CSR with a list; check the address of the server")
     _save(parsed, leaf)
-    printer(parsed, leaf, answer)
+    _print_leaf(parsed, leaf, answer, tell)
 
 
 def _pems(leaf: Leaf) -> tuple[str, str]:
@@ -171,18 +168,14 @@ def _save(parsed: Parsed, leaf: Leaf) -> None:
     write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
 
 
-def print_leaf(parsed: Parsed, leaf: Leaf, answer: Answer) -> None:
-    """Print a leaf as a table, as JSON or in PEM."""
+def _print_leaf(parsed: Parsed, leaf: Leaf, answer: Answer, tell: Callable[[str], None]) -> None:
+    """Print a leaf as a table, as JSON or in PEM. ``tell`` prints the advice below a table."""
     if parsed.text("format") == "pem":
         say("".join(_pems(leaf)))
     else:
         show_data(parsed, leaf, lambda _: _leaf_table(leaf, answer))
-
-
-def _print_with_advice(parsed: Parsed, leaf: Leaf, answer: Answer) -> None:
-    print_leaf(parsed, leaf, answer)
     if parsed.text("format") == "table":
-        say(f"\n{_files_text(parsed, leaf)}")
+        tell(f"\n{_files_text(parsed, leaf)}")
 
 
 def _files_text(parsed: Parsed, leaf: Leaf) -> str:
@@ -246,7 +239,7 @@ CERT = Command(
         _CERT_OUT,
         Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.WRITE),
     ),
-    run=partial(get_leaf, printer=_print_with_advice),
+    run=get_leaf,
 )
 SIGN = Command(
     words="sign",
@@ -271,7 +264,7 @@ SIGN = Command(
         _FORMAT,
         _CERT_OUT,
     ),
-    run=partial(sign, printer=_print_with_advice),
+    run=sign,
 )
 COMMANDS = (
     Command(

@@ -14,8 +14,11 @@ from caserver.cli.ca.outcome import WAIT_FLAG, await_outcome, longest_wait
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.files.folder_check import check_folder
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, UsageError
+from caserver.cli.printers import progress
 from caserver.cli.printers.output import format_flag
 from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import printable
+from caserver.pki.checks import Check
 from caserver.pki.post_quantum.parameters import CLASSICAL, LEAF_KEY_CHOICES, LEAF_KEY_TYPES, SETS
 
 _SUBJECTS = ("tls", "cert", "csr")  # flags that name what is checked in place of the CA
@@ -29,7 +32,7 @@ def doctor(
     wait = longest_wait(parsed)
     api = API(parsed, environ)
     checkup = first_look(parsed, api)
-    found = _examine_subject(parsed, api, checkup) or _examine_ca(api, environ, checkup, wait, printer)
+    found = _examine_subject(parsed, api, checkup) or _examine_ca(api, environ, checkup, wait)
     printer.result(parsed, found)
     return 0 if found.is_healthy else 1
 
@@ -50,12 +53,14 @@ def _examine_subject(parsed: Parsed, api: API, checkup: Checkup) -> Examination 
     return check_subject(parsed, key, api, checkup)
 
 
-def _examine_ca(
-    api: API, environ: Mapping[str, str], checkup: Checkup, wait: float, printer: DoctorPrinter
-) -> Examination:
-    checkup, judgement = await_outcome(checkup, wait, printer.pending)
+def _examine_ca(api: API, environ: Mapping[str, str], checkup: Checkup, wait: float) -> Examination:
+    checkup, judgement = await_outcome(checkup, wait, _show_pending)
     checks = [*judgement.checks, *check_folder(api, environ)]
     return Examination(judgement._replace(checks=checks), checkup.facts.now)
+
+
+def _show_pending(fault: Check, seconds: float) -> None:
+    progress.update(f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(fault.code)}")
 
 
 def _check_flags(parsed: Parsed) -> None:

@@ -8,10 +8,8 @@ from typing import NamedTuple
 
 from caserver.cli.ca.checkup import label
 from caserver.cli.frame.flags import Parsed
-from caserver.cli.printers import progress
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.output import counted, left, show
-from caserver.common.text.quoting import printable
 from caserver.health.facts import Gap
 from caserver.health.judgement import Judgement
 from caserver.pki.checks import Check, as_documents
@@ -34,10 +32,6 @@ class Examination(NamedTuple):
 
 class DoctorPrinter:
     """Shows an examination to people."""
-
-    def pending(self, fault: Check, seconds: float) -> None:
-        """Say why the command waits."""
-        progress.update(f"Waiting up to {seconds:g} s to see whether a new fault ends: {printable(fault.code)}")
 
     def result(self, parsed: Parsed, found: Examination) -> None:
         """Print the checks, as text or as JSON."""

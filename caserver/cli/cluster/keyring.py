@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -30,12 +29,12 @@ def _keyring_status(parsed: Parsed, environ: Mapping[str, str]) -> None:
     show(parsed, following(parsed, environ).ask(Action("read the keyring"), routes.GET_OPERATOR_KEYRING), _keyring)
 
 
-def https_ca(parsed: Parsed, environ: Mapping[str, str], on_replaced: Callable[[str], None] | None = None) -> None:
+def _https_ca(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """Print the CAs of HTTPS, or save them with ``save_https_ca``."""
     found = following(parsed, environ).ask(Action("read the CA"), routes.GET_STATUS_HTTPS_CA)["Certificates"]
     text = "".join(found)
     if "out" in parsed.given:
-        others = save_https_ca(parsed.text("out"), found, on_replaced)
+        others = save_https_ca(parsed.text("out"), found, _warn_of_replacement)
         text = f"Saved to {parsed.text('out')}. CAs of this cluster: {len(found)}, others: {others}"
     show_data(parsed, {"Certificates": found}, lambda _: text)
 
@@ -157,7 +156,7 @@ HTTPS_CA = Command(
         ),
         format_flag("text", "json"),
     ),
-    run=partial(https_ca, on_replaced=_warn_of_replacement),
+    run=_https_ca,
 )
 COMMANDS = (
     HTTPS_CA,

@@ -68,7 +68,7 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
     if not isinstance(cause, ClientError):
         return after(action, _text_of(cause))
     wording = printer().failed_request(cause, action)
-    lines = [wording.start + wording.sentence]
+    lines = [wording.cause]
     if wording.remedy:
         lines.append(capitalized(wording.remedy))
     elif lacks_only_a_leader(cause):
@@ -79,7 +79,7 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
 def in_one_line(error: ClientError) -> str:
     """Return why a request has failed, without a remedy."""
     wording = printer().failed_request(error, None)
-    return " ".join((wording.start + wording.sentence).split())
+    return " ".join(wording.cause.split())
 
 
 def _text_of(cause: Exception | Phrase | str) -> str:

@@ -28,7 +28,7 @@ class Colour(IntEnum):
 
 def paint(text: str, colour: Colour) -> str:
     """Return a text that ``say`` and ``complain`` print in colour, if their stream allows that. It fits into a ``table``."""
-    return text and printer().painted(text, f"<{_WORD}:{colour.value}>{text}<{_WORD}:0>")
+    return text and f"<{_WORD}:{colour.value}>{text}<{_WORD}:0>"
 
 
 def plain(text: str) -> str:

@@ -15,7 +15,6 @@ from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
 from caserver.cli.printers.streams import flush
-from caserver.cli.wording.printer import printer
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -51,7 +50,7 @@ def _write(text: str, stream: TextIO) -> None:
 
 def warning(text: str) -> str:
     """Return the line of a warning."""
-    label = printer().warning_label("Warning:", paint("Warning:", Colour.WARNING))
+    label = paint("Warning:", Colour.WARNING)
     return f"{label} {text}"
 
 

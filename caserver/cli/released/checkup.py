@@ -8,19 +8,11 @@ from caserver.cli.ca.checkup import Checkup
 from caserver.cli.frame.flags import CommandFailed
 from caserver.health.judgement import Judgement
 
-_REMEDIES = {"FormerRootsUnreached": "let them fetch /v1/connect/ca/roots again, or restart them"}
-
 
 class FrozenCheckup(Checkup):
     """Shows a refusal as the released routes give it, and does not ask older servers for their key exchange."""
 
     _FALLS_BACK_AT = (HTTPStatus.NOT_FOUND, HTTPStatus.FORBIDDEN)
-
-    def judge(self, *, tries: bool = False) -> Judgement:
-        """Return the checks with their released remedies."""
-        found = super().judge(tries=tries)
-        checks = [check._replace(remedy=_REMEDIES.get(check.code, check.remedy)) for check in found.checks]
-        return found._replace(checks=checks)
 
     def _of_older_server(self, *, with_key_exchange: bool) -> Judgement:
         return super()._of_older_server(with_key_exchange=False)

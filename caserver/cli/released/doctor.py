@@ -23,9 +23,6 @@ _INFORMING = (KEY_EXCHANGE, SIGNING, FOLDER)
 class FrozenDoctorPrinter(DoctorPrinter):
     """Prints the lines that scripts rely on."""
 
-    def pending(self, fault: Check, seconds: float) -> None:
-        """Wait silently."""
-
     def _shown(self, found: Examination) -> list[Check]:
         """Leave out later checks that only inform, and the caveats: for scripts, a warning means an unchecked program."""
         return [check for check in found.judgement.checks if check.remedy or check.name not in _INFORMING]

@@ -1,4 +1,4 @@
-"""``acl host`` and ``acl join-token create``. Here -name never means an ID, and no warning names lost services."""
+"""``acl host`` and ``acl join-token create``. Here -name never means an ID."""
 
 from __future__ import annotations
 
@@ -33,22 +33,10 @@ _FROZEN = FrozenHostPrinter()
 
 
 class FrozenInvitePrinter(invite.InvitePrinter):
-    """Shows the whole host, and gives no advice."""
+    """Shows the whole host."""
 
     def invitation(self, host: HostAnswer) -> str:
         return _FROZEN.written(host)
-
-    def advise(self, host: HostAnswer, out: str) -> None:
-        pass
-
-
-def _update(acl: ACL) -> None:
-    change = hosts.given_change(acl.parsed)
-    host_id = hosts.selected_id(acl, hosts.match_name)
-    before = hosts.read_hosts(acl) if hosts.has_names(change) else []
-    host = hosts.change_host(acl, host_id, change, _FROZEN)
-    if former := hosts.with_id(before, host["ID"]):
-        hosts.warn_of_changed_names(former, host)
 
 
 def _delete(acl: ACL) -> None:
@@ -62,6 +50,6 @@ COMMANDS = with_work(
         "hosts": partial(hosts.list_hosts, printer=_FROZEN),
         "hosts delete": _delete,
         "hosts prune": partial(hosts.prune_hosts, printer=_FROZEN),
-        "hosts update": _update,
+        "hosts update": partial(hosts.update_host, printer=_FROZEN, match=hosts.match_name),
     },
 )

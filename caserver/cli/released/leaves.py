@@ -1,13 +1,14 @@
-"""``connect ca leaf`` and ``sign`` print the leaf without advice."""
+"""``connect ca leaf`` and ``sign`` advise on standard error, so that standard output has only the leaf."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
 
-from caserver.cli.ca.connect_ca import CERT, SIGN, get_leaf, print_leaf, sign
+from caserver.cli.ca.connect_ca import CERT, SIGN, get_leaf, sign
+from caserver.cli.printers.output import complain
 
 COMMANDS = (
-    replace(CERT, run=partial(get_leaf, printer=print_leaf)),
-    replace(SIGN, run=partial(sign, printer=print_leaf)),
+    replace(CERT, run=partial(get_leaf, tell=complain)),
+    replace(SIGN, run=partial(sign, tell=complain)),
 )

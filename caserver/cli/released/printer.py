@@ -8,7 +8,7 @@ from typing import TextIO
 from caserver.cli.released.phrases import PHRASES, PHRASES_OF
 from caserver.cli.wording.causes import Attempt, Wording, after
 from caserver.cli.wording.printer import Printer
-from caserver.client.failures import ClientError, ConnectionFailed, UnexpectedResponse
+from caserver.client.failures import ClientError, ConnectionFailed
 
 # ruff: noqa: D102 - the methods are those of Printer
 
@@ -24,9 +24,7 @@ class FrozenPrinter(Printer):
         return self._phrases.get(template, template)
 
     def failed_request(self, error: ClientError, action: Attempt | None) -> Wording:
-        if isinstance(error, UnexpectedResponse):
-            return Wording(after(action, ""), str(error), error.remedy)
-        return Wording(after(action, str(error)), remedy=error.remedy)
+        return Wording(after(action, str(error)), super().failed_request(error, action).remedy)
 
     def most_telling(self, errors: Sequence[ClientError]) -> ClientError:
         return max(errors, key=lambda error: not isinstance(error, ConnectionFailed))
@@ -34,17 +32,8 @@ class FrozenPrinter(Printer):
     def exception(self, error: Exception) -> str:
         return str(error)
 
-    def usage(self, words: str, synopsis: str, example: str) -> str:
-        return super().usage(words, synopsis, "")
-
     def unparsed(self, fault: str, usage: str) -> str:
         return f"{fault}\n{usage}\nFailed to parse args: {fault}"
-
-    def painted(self, text: str, coloured: str) -> str:
-        return text
-
-    def warning_label(self, text: str, coloured: str) -> str:
-        return text
 
     def can_draw_on(self, stream: TextIO) -> bool:
         return False
@@ -59,5 +48,4 @@ class FrozenPrinter(Printer):
 class KeptNamePrinter(FrozenPrinter):
     """For a name that was always short, such as `init`. A terminal gets colour."""
 
-    painted = Printer.painted
     can_draw_on = Printer.can_draw_on

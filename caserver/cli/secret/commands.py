@@ -13,14 +13,12 @@ from caserver.cli.files import places
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, options
 from caserver.cli.printers.output import format_flag
 from caserver.cli.programs.server_flags import SOURCES
-from caserver.cli.secret.waits import WaitPrinter, counting_seconds
 
 
-def run_change(parsed: Parsed, environ: Mapping[str, str], *, printer: WaitPrinter) -> None:
-    """Run ``secret change`` with a printer for its waits."""
+def _change(parsed: Parsed, environ: Mapping[str, str]) -> None:
     from caserver.cli.secret.secret_change import change  # noqa: PLC0415
 
-    change(parsed, environ, printer)
+    change(parsed, environ)
 
 
 def _set(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -75,7 +73,7 @@ CHANGE = Command(
         ),
         format_flag("text", "json"),
     ),
-    run=partial(run_change, printer=counting_seconds),
+    run=_change,
 )
 COMMANDS = (
     CHANGE,

@@ -35,7 +35,7 @@ from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
 from caserver.cli.printers.streams import flush
 from caserver.cli.programs.server_config import load
-from caserver.cli.secret.waits import WaitPrinter
+from caserver.cli.secret.waits import counting_seconds
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import opening_fault, require_started
 from caserver.client import ConnectionFailed, UnexpectedResponse
@@ -148,8 +148,7 @@ def _reload(is_done: Callable[[], bool], timeout: float, refusal: Callable[[], s
 class _Change:
     """One run of the three rounds."""
 
-    def __init__(self, parsed: Parsed, environ: Mapping[str, str], printer: WaitPrinter) -> None:
-        self._printer = printer
+    def __init__(self, parsed: Parsed, environ: Mapping[str, str]) -> None:
         self._parsed, self._environ = parsed, environ
         self._folder = Path(parsed.text("dir"))
         self._timeout = parsed.seconds("timeout", 120.0)
@@ -291,7 +290,7 @@ class _Change:
 
     def _wait(self, event: str, has_happened: Callable[[KeyringStatus], bool]) -> KeyringStatus:
         """Return the keyring once it shows the event. Outages of the servers only delay that."""
-        with self._printer(event) as show_wait:
+        with counting_seconds(event) as show_wait:
             return self._poll(event, has_happened, show_wait)
 
     def _poll(
@@ -335,12 +334,12 @@ def _obstacle(keyring: KeyringStatus) -> str:
     )
 
 
-def change(parsed: Parsed, environ: Mapping[str, str], printer: WaitPrinter) -> None:
+def change(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """Take all servers and the folder through the three rounds."""
     destinations = parsed.arguments
     if not (parsed.text("dir") and destinations and all(destinations)) or len({*destinations}) < len(destinations):
         raise UsageError("give -dir, and the SSH destination of each server once, such as root@10.0.0.1")
     try:
-        _Change(parsed, environ, printer).run()
+        _Change(parsed, environ).run()
     except OSError as exc:
         raise CommandFailed(f"Cannot change the secret: {worded(exc)}; correct that. {_AGAIN}") from exc

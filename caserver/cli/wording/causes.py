@@ -61,8 +61,7 @@ class Attempt(Protocol):
 class Wording(NamedTuple):
     """The parts of the message of a failed request."""
 
-    start: str  # our words, and the values of the user
-    sentence: str = ""  # of the server; it continues ``start``
+    cause: str  # with the action in front
     remedy: str = ""  # gets its own line
 
 
@@ -71,7 +70,7 @@ def in_plain_words(error: ClientError, action: Attempt | None) -> Wording:
     if isinstance(error, UnexpectedResponse):
         if refusal := _refusal(error, action):
             return Wording(after(action, refusal), remedy=error.remedy)
-        return Wording(after(action, ""), without_errno(error.text), error.remedy)
+        return Wording(after(action, without_errno(error.text)), error.remedy)
     if isinstance(error, ConnectionFailed) and error.values:
         return _unanswered(error, action)
     return Wording(after(action, str(error)), remedy=error.remedy)

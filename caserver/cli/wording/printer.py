@@ -36,22 +36,9 @@ class Printer:
             return str(error).removeprefix(f"[Errno {error.errno}] ")
         return without_errno(str(error))
 
-    def usage(self, words: str, synopsis: str, example: str) -> str:
-        """Return the lines that follow the message of a misuse."""
-        lines = [synopsis, example and f"Example: {example}", f"Options: caserver {words} -h"]
-        return "\n".join(filter(None, lines))
-
     def unparsed(self, fault: str, usage: str) -> str:
         """Return the message for a command line that cannot be parsed."""
         return f"{fault}\n{usage}"
-
-    def painted(self, text: str, coloured: str) -> str:
-        """Return a text with the marks of its colour."""
-        return coloured
-
-    def warning_label(self, text: str, coloured: str) -> str:
-        """Like ``painted``, for the first word of a warning."""
-        return coloured
 
     def can_draw_on(self, stream: TextIO) -> bool:
         """Return whether ``stream`` gets colours, and lines that are redrawn."""

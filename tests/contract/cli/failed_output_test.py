@@ -45,11 +45,11 @@ def closed_pipe():
     ("line", "answer", "remedy"),
     [
         ("tokens create -service-identity=web", TOKEN, f"caserver tokens delete -id={ID}"),
-        ("acl token create -service-identity=web -format=json", TOKEN, f"caserver acl token delete -id={ID}"),
+        ("acl token create -service-identity=web -format=json", TOKEN, f"caserver tokens delete -id={ID}"),
         (f"tokens clone {ID}", TOKEN, f"caserver tokens delete -id={ID}"),
-        (f"acl token clone -id={ID}", TOKEN, f"caserver acl token delete -id={ID}"),
+        (f"acl token clone -id={ID}", TOKEN, f"caserver tokens delete -id={ID}"),
         ("invite -service=web", HOST, f"caserver hosts delete -id={ID}"),
-        ("acl join-token create -service=web", HOST, f"caserver acl host delete -id={ID}"),
+        ("acl join-token create -service=web", HOST, f"caserver hosts delete -id={ID}"),
         ("acl bootstrap", TOKEN, "caserver help lost-token"),
     ],
 )
@@ -81,7 +81,7 @@ def test_a_login_names_the_token_that_it_could_not_write(tmp_path, capsys):
         assert main(["login", *flags, f"-http-addr={server.address}"], {}) == 1
 
     err = capsys.readouterr().err
-    assert f"token delete -id={ID}\nError writing the token to /dev/full" in err
+    assert f"tokens delete -id={ID}\nError writing the token to /dev/full" in err
     assert SECRET not in err
 
 

@@ -125,7 +125,7 @@ def test_an_error_of_a_server_explains_more_than_a_refused_connection(lost, caps
         second.answers("No cluster leader", 500)
         assert main(["connect", "ca", "roots"], shell(lost, second.address)) == 1
 
-    assert capsys.readouterr().err.endswith("(No cluster leader)\nFind out why: caserver connect ca doctor\n")
+    assert capsys.readouterr().err.endswith("(No cluster leader)\nFind out why: caserver doctor\n")
 
 
 @pytest.mark.parametrize("is_first", [True, False])

@@ -48,7 +48,7 @@ def test_list_peers_reports_errors_with_consuls_text(capsys: pytest.CaptureFixtu
     assert code == 1
     assert capsys.readouterr().err == (
         "Error getting peers: Failed to retrieve raft configuration: Unexpected response code: 500 (No cluster leader)\n"
-        "Find out why: caserver connect ca doctor\n"
+        "Find out why: caserver doctor\n"
     )
 
 
@@ -222,7 +222,7 @@ def test_add_peer_shows_new_progress_and_outlasts_an_election(capsys):
             "not confirmed after 0 s: n4 is not connected\nCorrect that, and repeat",
         ),
         ("no majority", 409, "Error adding peer: Unexpected response code: 409 (no majority)\n"),
-        ("method PUT not allowed", 405, "Upgrade every server, then run `caserver operator upgrade finish`"),
+        ("method PUT not allowed", 405, "Upgrade every server, then run `caserver upgrade finish`"),
     ],
 )
 def test_add_peer_ends_with_the_reason(body, status, message, capsys):
@@ -264,4 +264,4 @@ def test_remove_peer_at_a_former_release_says_to_finish_the_upgrade(capsys):
         server.answers("a running cluster cannot remove servers: its servers are the peer blocks", 400)
         assert main(["operator", "raft", "remove-peer", "-id=n1", f"-http-addr={server.address}"], {}) == 1
 
-    assert capsys.readouterr().err.endswith("then run `caserver operator upgrade finish`\n")
+    assert capsys.readouterr().err.endswith("then run `caserver upgrade finish`\n")

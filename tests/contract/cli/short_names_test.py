@@ -223,7 +223,7 @@ def test_a_wrong_argument_gets_an_example(capsys: Capture) -> None:
     assert main(["revoke", "app-3"], {}) == 1
     assert "Example: caserver revoke -host=" in capsys.readouterr().err
     assert main(["connect", "ca", "revoke", "app-3"], {}) == 1
-    assert "Example" not in capsys.readouterr().err
+    assert "Example: caserver connect ca revoke -host=" in capsys.readouterr().err
 
 
 def test_a_released_name_keeps_its_errors_on_a_terminal(capsys: Capture) -> None:
@@ -352,7 +352,7 @@ def test_a_message_names_the_variable_whose_value_is_used(spelling: str, prefixe
     environ = {f"{prefix}_HTTP_SSL_VERIFY": "false" for prefix in prefixes}
     with scripted_server() as server:
         main(
-            [*spelling.split(), "-ca-file=/dev/null", f"-http-addr={server.address.replace('http:', 'https:')}"],
+            [*spelling.split(), "-ca-file=/dev/null", f"-http-addr=https://{server.address.removeprefix('http://')}"],
             environ,
         )
 
@@ -392,12 +392,32 @@ def test_a_quoted_value_keeps_the_number_of_an_error(capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize(("kept", "warns"), [(True, False), (False, True)])
-def test_https_ca_warns_if_no_former_ca_stays_in_the_file(tmp_path: Path, capsys: Capture, kept, warns) -> None:
+@pytest.mark.parametrize("spelling", ["cluster https-ca", "operator keyring https-ca"])
+def test_https_ca_warns_if_no_former_ca_stays_in_the_file(
+    spelling: str, tmp_path: Path, capsys: Capture, kept, warns
+) -> None:
     former, new = (HttpsCA(Keyring([bytes([each]) * 32])).pems[0] for each in (1, 2))
     (file := tmp_path / "ca.pem").write_text(former, newline="\r\n")
     with scripted_server() as server:
         server.answers(json.dumps({"Certificates": [new, former] if kept else [new]}))
-        assert main(["cluster", "https-ca", f"-out={file}", f"-http-addr={server.address}"], {}) == 0
+        assert main([*spelling.split(), f"-out={file}", f"-http-addr={server.address}"], {}) == 0
 
     assert new in file.read_text()
     assert ("belongs to another cluster" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(("spelling", "code"), [("tokens replace", 1), ("acl token replace", 0)])
+async def test_replace_says_that_the_file_has_another_token(
+    spelling: str, code: int, tmp_path: Path, capsys: Capture
+) -> None:
+    async with guarded() as world:
+        former = (await made_token(world, 'acl = "write"'))["SecretID"]
+        (file := tmp_path / "token").write_text(former)
+        environ = {"CONSUL_HTTP_ADDR": "{}:{}".format(*world.server.addresses[0]), "CONSUL_HTTP_TOKEN_FILE": str(file)}
+
+        assert await asyncio.to_thread(main, [*spelling.split(), f"-token={MASTER}"], environ) == code
+
+    said = capsys.readouterr().err
+    assert said.count("give that file with -token-file") == 1
+    assert "-token-file is given" not in said
+    assert (file.read_text() == former) == bool(code)

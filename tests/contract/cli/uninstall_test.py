@@ -35,7 +35,7 @@ def test_the_server_stops_and_all_its_data_stays_for_the_next_install(server, fo
     assert (server.running, server.is_enabled, server.loaded, left(server)) == (None, False, "", STORED)
     assert server.files().items() <= before.items()
     shown = capsys.readouterr().out
-    assert all(each in shown for each in (f"    /{SECRET}\n", "uninstall -erase\n", "remove-peer -id=ca1\n"))
+    assert all(each in shown for each in (f"    /{SECRET}\n", "uninstall -erase\n", "cluster remove -id=ca1\n"))
     server.server(folder)
     assert (server.running, server.is_enabled) == (server.text(UNIT), True)
 
@@ -199,7 +199,7 @@ def test_a_dry_run_names_the_steps_of_the_real_run_and_takes_none(erase, server,
     planned = [each.removeprefix("would ") for each in shown.splitlines()]
 
     assert (server.files(), server.is_enabled, server.running is not None) == (before, True, True)
-    assert ("delete /var/lib/caserver" in planned, "ends the ca" in shown, "remove-peer" in shown) == (
+    assert ("delete /var/lib/caserver" in planned, "ends the ca" in shown, "cluster remove" in shown) == (
         erase,
         erase,
         True,
@@ -325,7 +325,7 @@ def test_a_host_returns_without_a_join_until_its_key_is_erased(system, join_flag
     system.uninstall()
 
     assert (system.running, left(system)) == (None, {*HOST, "run/caserver/web/cert.pem"})
-    assert f"caserver acl host delete -id={host}\n" in capsys.readouterr().out
+    assert f"caserver hosts delete -id={host}\n" in capsys.readouterr().out
     system.workload(*WEB)
     system.workload("-service=db", "-out=/srv/db")
     system.write("etc/caserver/servers-ca.pem", "of -ca-file")

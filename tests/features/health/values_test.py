@@ -24,7 +24,7 @@ async def test_a_follower_names_a_distrusted_root_and_the_command_that_withdraws
 
         for path in ("/v1/status/ready", "/v1/operator/autopilot/health"):
             (problem,) = read(await get(site.world, path))["Degraded"]
-            assert (problem["Subject"], problem["Command"]) == (root, f"caserver connect ca withdraw {root}")
+            assert (problem["Subject"], problem["Command"]) == (root, f"caserver roots withdraw {root}")
         _, printed = await site.run("status -format=json")
 
     step = json.loads("{" + printed.partition("{\n")[2])["Next"]

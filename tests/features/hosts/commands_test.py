@@ -54,15 +54,16 @@ async def test_a_host_is_listed_changed_and_deleted_by_its_name(world, run, tmp_
     for flags in ("-name=web-1", "-name=", "-name=bot", f"-name=both -id={created['ID']}"):
         await run(f"acl host delete {flags}", 1)
     assert await names(world) == ["both"]
-    assert f"caserver connect ca revoke -host={created['ID']}" in await run("acl host delete -name=both")
+    assert f"caserver revoke -host={created['ID']}" in await run("acl host delete -name=both")
     assert await names(world) == []
 
 
-async def test_an_update_names_what_it_removes_and_the_line_that_keeps_it(world, run):
+@pytest.mark.parametrize("update", ["hosts update runs", "acl host update -name=runs"])
+async def test_an_update_names_what_it_removes_and_the_line_that_keeps_it(update, world, run):
     await with_two_hosts(world)
     assert "removed" not in await run("hosts update runs -service=web -service=db -dns=web=www.example.org")
 
-    said = await run("hosts update runs -service=db -service=metrics")
+    said = await run(f"{update} -service=db -service=metrics")
 
     assert "this has removed web from the host" in said
     assert "has lost web=www.example.org" in said

@@ -36,7 +36,7 @@ def test_a_host_is_found_by_its_name_or_its_whole_id():
 
 @pytest.mark.parametrize(
     ("given", "error", "text"),
-    [("", InvalidRequest, "empty"), ("a", NotFound, "host list"), ("twin", InvalidRequest, "one ID: a1, b2")],
+    [("", InvalidRequest, "empty"), ("a", NotFound, "`caserver hosts`"), ("twin", InvalidRequest, "one ID: a1, b2")],
 )
 def test_an_empty_unknown_or_ambiguous_name_selects_no_host(given, error, text):
     acl = with_hosts(ACLState(), [host("a1", name="twin"), host("b2", name="twin"), host("c3")])

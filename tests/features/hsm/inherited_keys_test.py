@@ -321,7 +321,7 @@ def test_doctor_names_a_key_that_is_held_back_but_not_twice_one_that_fails():
     (check,) = check_cleanups(listed, [{"Code": "CleanupOwed", "Reason": "cleanup 12 failed and will be retried"}])
 
     assert (check.result, check.is_warning) == ("key 1 may remain at the provider pkcs11: it waits", True)
-    assert check.remedy.endswith("cleanup forget 1")
+    assert check.remedy.endswith("cleanups forget 1")
 
 
 async def test_a_copy_removes_no_backup_of_the_original(tmp_path):

@@ -280,7 +280,7 @@ async def test_the_revocation_of_a_login_says_that_its_subject_returns_and_how_t
     again, root = read(await log_in(world, jwt_of(world), "logins")), fleet.state.active_root.id
 
     (warning,) = (each for each in report["Warnings"] if "its subject system:web can log in again" in each)
-    assert warning.endswith(f"a whole role, run: caserver connect ca revoke -accessor-id={stolen} -bar")
+    assert warning.endswith(f"a whole role, run: caserver revoke -accessor-id={stolen} -bar")
     assert await bars(world) == []
 
     report = await fleet.revoke({"accessor-id": stolen, "bar": "true"})

@@ -25,7 +25,7 @@ async def test_a_service_is_denied_and_allowed(leader: str) -> None:
         expected = {"Service": "old", "Denied": True, "Leaves": 1, "LastLeafExpiresAt": expires}
         assert json.loads(answer.text) == json.loads(planned.text) == expected
         refused = await world.fetch("GET", LEAF)
-        assert (refused.status, "caserver connect ca allow old" in refused.text) == (403, True)
+        assert (refused.status, "caserver services allow old" in refused.text) == (403, True)
 
         assert (await world.fetch("PUT", f"{ALLOW}?service=old")).status == 200
         assert (await world.fetch("GET", LEAF)).status == 200

@@ -70,8 +70,8 @@ async def test_the_open_join_token_of_any_deleted_host_is_named(fleet):
     assert "join token" not in (await fleet.ask({"host": "db-1", "plan": "true"})).text
     await delete(fleet, member)
 
-    assert f"host delete -id={group['ID']}" not in (await fleet.ask({"host": member, "plan": "true"})).text  # it ends
-    assert f"host delete -id={group['ID']}" in (await fleet.ask({"host": "db-1"})).text
+    assert f"hosts delete -id={group['ID']}" not in (await fleet.ask({"host": member, "plan": "true"})).text  # it ends
+    assert f"hosts delete -id={group['ID']}" in (await fleet.ask({"host": "db-1"})).text
 
 
 async def test_a_repeated_command_still_warns_of_the_other_hosts_of_the_group(fleet):

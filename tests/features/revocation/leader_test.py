@@ -283,13 +283,13 @@ async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_rev
     fleet.world.leader_log.become_leader()
     assert await fleet.run_for(60, step=20) is None
 
-    remedy = f"caserver connect ca withdraw {company}"
+    remedy = f"caserver roots withdraw {company}"
     assert remedy in (await fleet.status())["Fault"]
     assert remedy in (await fleet.ask({"finish": "", "force": ""})).text
     assert fleet.state.root(company)
 
     withdraw = f"/v1/connect/ca/withdraw?root={company}"
-    assert "run first: caserver connect ca rotate" in (await put(fleet.world, withdraw)).text
+    assert "run first: caserver rotate" in (await put(fleet.world, withdraw)).text
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(1)
     read(await put(fleet.world, withdraw))
@@ -306,7 +306,9 @@ async def test_status_names_the_root_that_blocks_a_revocation_on_hold(fleet):
     findings = read(await get(fleet.world, "/v1/operator/checks"))["Findings"]
 
     (remedy,) = (each["Remedy"] for each in findings if each["Code"] == "RevocationUnfinished")
-    assert remedy.index("ca rotate") < remedy.index(f"ca withdraw {company}") < remedy.index("revoke -continue")
+    assert (
+        remedy.index("caserver rotate") < remedy.index(f"roots withdraw {company}") < remedy.index("revoke -continue")
+    )
 
 
 async def test_the_grace_of_a_failed_order_is_not_sent_as_a_planned_move(fleet):

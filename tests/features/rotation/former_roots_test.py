@@ -56,7 +56,7 @@ async def test_a_plan_says_why_a_root_cannot_be_withdrawn() -> None:
     async with running() as world:
         (active,) = await roots(world)
         planned = await put(world, f"withdraw?plan&root={active}")
-        assert "caserver connect ca distrust" in planned["Faults"][0]
+        assert "caserver roots distrust" in planned["Faults"][0]
         assert (await world.fetch("PUT", f"{CA}/withdraw")).status == 400
         stale = await world.fetch("PUT", f"{CA}/undo?cas=99")
         assert stale.status == 409

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _SHORTENING = 7  # seconds between the two steps of ``withdraw``
 _CHECKS = "/v1/operator/checks"
 _COMMAND = re.compile(
-    r"caserver connect ca (rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
+    r"caserver (?:roots |rotate )?(rotate|undo|withdraw)( -force-without-cross-signing)?(?: ([0-9a-f:]{8,}))?"
 )
 
 

@@ -57,7 +57,7 @@ def test_the_warning_names_the_variables_that_are_set(spelling, file, text, tmp_
 
 @pytest.mark.parametrize("spelling", ["config", "connect ca get-config"])
 @pytest.mark.parametrize("variable", ["CONSUL_HTTP_ADDR", "CASERVER_HTTP_ADDR"])
-def test_the_remedy_for_a_wrong_address_names_the_variable_that_counts(spelling, variable, tmp_path, capsys):
+def test_the_remedy_for_a_wrong_address_names_the_variable_that_wins(spelling, variable, tmp_path, capsys):
     assert main(spelling.split(), {variable: f"unix://{tmp_path}/s"}) == 1
 
-    assert f"-http-addr or {variable} for another address" in capsys.readouterr().err
+    assert "-http-addr or CASERVER_HTTP_ADDR for another address" in capsys.readouterr().err

@@ -60,7 +60,7 @@ def test_the_remedy_for_an_invalid_token_names_the_variable_that_wins(tmp_path, 
     environ = {"CASERVER_HTTP_TOKEN": "\N{SNOWMAN}", "CONSUL_HTTP_ADDR": f"unix://{tmp_path}/api"}
 
     assert main(["workload", "-service=web", f"-out={tmp_path}/web", "-once"], environ) == 1
-    assert "-token-file, CASERVER_HTTP_TOKEN or" in capsys.readouterr().err
+    assert "-token-file or CASERVER_HTTP_TOKEN_FILE" in capsys.readouterr().err
 
 
 def test_the_environment_names_server_and_token() -> None:

@@ -31,7 +31,7 @@ OLD, NEW = ":".join(["aa"] * 20), ":".join(["bb"] * 20)
 OPEN = "connections that are open stay open; restart the services that the thief may have called"
 AT_START = "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves"
 FAILING = {"Service": "web", "Holder": "host web-1", "Reason": "WriteFailed", "Problem": "its agent cannot write the files",
-           "Remedy": "see: caserver connect ca leaves", "IsFailing": True, "IsAtRisk": False, "IsBehind": False,
+           "Remedy": "see: caserver services", "IsFailing": True, "IsAtRisk": False, "IsBehind": False,
            "LastContact": None, "Risk": "", "BreaksAt": None}  # fmt: skip
 
 
@@ -57,7 +57,7 @@ def healthy():
         }
         for name in ("ca1", "ca2", "ca3")
     ]
-    event = {"Subject": "Root bb", "Action": "Rotate the root: caserver connect ca rotate", "Automatic": False,
+    event = {"Subject": "Root bb", "Action": "Rotate the root: caserver rotate", "Automatic": False,
              "ActAt": after(days=390, hours=1), "Urgent": False, "Problem": ""}  # fmt: skip
     pem = mesh.root("ec-256", start=datetime.now(UTC) - timedelta(days=1))
     certificate = {"RootCert": pem, "SigningKeyID": key_id(load_certificate(pem)).hex(":"), "IntermediateCerts": None,
@@ -216,7 +216,7 @@ def test_status_fits_on_one_screen_with_many_problems_and_roots(server):
 
 
 def test_the_next_step_names_the_command_of_the_reason(server):
-    reason = "services still accept stolen leaves; run: caserver connect ca revoke -continue"
+    reason = "services still accept stolen leaves; run: caserver revoke -continue"
     server.answers[READY] = {"Degraded": [{"Code": "RevocationUnfinished", "Reason": reason}]}
 
     assert server.run("status")[1].endswith("Next: run `caserver revoke -continue`, unless it is still running\n")
@@ -227,8 +227,8 @@ def test_the_next_step_names_the_command_of_the_reason(server):
 @pytest.mark.parametrize(
     "repair",
     [
-        "run: caserver connect ca undo; then repeat the change",
-        "write a configuration; then run: caserver connect ca set-config -config-file=FILE",
+        "run: caserver rotate undo; then repeat the change",
+        "write a configuration; then run: caserver config replace -config-file=FILE",
     ],
 )
 def test_the_next_step_does_not_reduce_several_steps_to_one_command(server, repair):
@@ -263,16 +263,6 @@ def test_status_does_not_load_the_certificate_library(server):
 
     assert done.stdout.startswith("Healthy")
     assert not {"cryptography", "asyncio", "structlog"}.intersection(done.stderr.split())
-
-
-@pytest.mark.parametrize(("words", "remedy"), [("doctor", "services"), ("connect ca doctor", "connect ca leaves")])
-def test_json_has_short_names_only_in_remedies(server, words, remedy):
-    server.answers[f"{CA}/holders"] |= {"Failing": 1, "Holders": [FAILING | {"Holder": "connect ca leaves"}]}
-    checks = json.loads(server.run(*words.split(), "-format=json")[1])["Checks"]
-    (check,) = (each for each in checks if each["Name"] == "holders")
-
-    assert check["Remedy"] == f"see: caserver {remedy}"
-    assert check["Result"].startswith("web on connect ca leaves:")
 
 
 def test_only_the_short_doctor_has_colour_and_a_verdict(server):
@@ -360,7 +350,7 @@ def test_a_service_is_not_ok_if_its_holders_are_unknown(server, members):
 def test_distrust_says_that_the_stolen_root_must_be_withdrawn(server):
     rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 0, "ReissueSeconds": 30, "OldRootRemovedAt": None}
     plan = {"Rotation": rotation, "Effects": [], "Changes": [], "Reason": "theft"}
-    server.answers[f"{CA}/distrust"] = plan | {"Warnings": [f"run: caserver connect ca withdraw {OLD}"]}
+    server.answers[f"{CA}/distrust"] = plan | {"Warnings": [f"run: caserver roots withdraw {OLD}"]}
 
     assert f"Warning: run: caserver roots withdraw {OLD}\n" in server.run("roots", "distrust")[1]
 

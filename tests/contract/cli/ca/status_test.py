@@ -38,7 +38,7 @@ c5:bc:bb:02  true    CN=new  10y 3d  3
 Rotation to root c5:bc:bb:02
 [###############...................................] 30 %
 3 of 10 services have moved, the last is expected in 25s.
-To see the others: caserver connect ca leaves -root=former
+To see the others: caserver services -root=former
 
 Root 90:d2:aa:01 is removed in 6d 0h, because its last leaf expires then.
 """

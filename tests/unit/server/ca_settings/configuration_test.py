@@ -253,7 +253,7 @@ class TestPatch:
 
     @pytest.mark.parametrize("key", ["PrivateKey", "root_cert"])
     def test_null_does_not_replace_the_operators_root(self, key: str):
-        with pytest.raises(InvalidConfig, match="connect ca rotate"):
+        with pytest.raises(InvalidConfig, match="caserver rotate"):
             self.patched({key: None})
 
 

@@ -84,7 +84,7 @@ async def test_a_server_that_is_not_listed_is_not_ready_and_names_the_command() 
             assert rig.seen == (False, ["NotListed", "ClockSkew"])
 
     reason = rig.health.readiness().degraded[0].reason
-    assert reason.endswith("run: caserver operator raft add-peer n1 -address='[fd00::4]:8300'")
+    assert reason.endswith("run: caserver cluster add n1 -address='[fd00::4]:8300'")
     assert [each["reason"] for each in logs] == [reason]
     for each in watches:
         each.cancel()

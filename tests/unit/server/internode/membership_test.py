@@ -175,7 +175,7 @@ def test_a_peer_of_the_first_release_needs_a_migration() -> None:
 
     assert reason is not None
     assert reason.startswith("n2 runs caserver 0.1.0, this server runs")
-    assert "`caserver operator migrate`" in reason
+    assert "`caserver migrate`" in reason
 
 
 @dataclass

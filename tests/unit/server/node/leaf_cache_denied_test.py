@@ -64,7 +64,7 @@ async def test_a_leaf_that_arrives_after_the_denial_is_dropped() -> None:
 
     (outcome,) = await asyncio.gather(waiting, return_exceptions=True)
     assert isinstance(outcome, PermissionDenied)
-    assert "caserver connect ca allow web" in outcome.detail
+    assert "caserver services allow web" in outcome.detail
     assert rig.cache.size == 0
 
 

@@ -81,7 +81,7 @@ def test_the_command_for_an_unpacked_snapshot_packs_it(tmp_path: Path) -> None:
 
 
 FORMS = {
-    "UTF-16": (OURS.decode("cp437").encode("utf-16"), "saved as text.*`caserver snapshot save"),
+    "UTF-16": (OURS.decode("cp437").encode("utf-16"), "saved as text.*`caserver backup"),
     "UTF-8": (OURS.decode(errors="replace").encode(), "saved as text"),
     "UTF-8 with a mark": (OURS.decode("cp437").encode("utf-8-sig"), "saved as text"),
     "ASCII": (OURS.decode("cp437").encode("ascii", "replace"), "saved as text"),

@@ -63,7 +63,7 @@ async def test_a_new_intermediate_repairs_a_changed_or_deleted_role(vault, acces
             vault.server.ask("POST" if change else "DELETE", role, body)
             reason = (await leader.reasons())["SigningFails"]
             assert role in reason
-            assert "caserver connect ca renew-intermediate" in reason
+            assert "caserver roots renew-intermediate" in reason
             await leader.execute(RenewIntermediate())
             assert await leader.tried() == ABLE
 

@@ -49,7 +49,7 @@ async def test_no_csr_and_no_server_gets_a_leaf_for_a_denied_service() -> None:
             refused, issued = signed.results
             assert isinstance(issued, IssuedLeaf)
             assert isinstance(refused, Failure)
-            assert (refused.kind, "caserver connect ca allow old" in refused.detail) == ("PermissionDenied", True)
+            assert (refused.kind, "caserver services allow old" in refused.detail) == ("PermissionDenied", True)
 
         await change(node, "old", "r2", denied=False)
         await node.sign("old")

@@ -144,7 +144,7 @@ async def test_a_distrusted_root_is_replaced_and_its_key_erased_at_once() -> Non
         assert (done.rotated, again.index) == (True, done.index)
         assert planned.warnings == done.warnings
         assert planned.steps[4] == f"Erase the key of the root {old.id} on all servers."
-        assert any(f"caserver connect ca withdraw {old.id}" in each for each in done.warnings)
+        assert any(f"caserver roots withdraw {old.id}" in each for each in done.warnings)
         known = node.state.root(old.id)
         assert known is not None
         assert (known.sealed_key, known.distrusted_at is None) == (None, False)
@@ -181,7 +181,7 @@ async def test_a_key_is_distrusted_in_all_certificates_of_an_operator() -> None:
             await change(node, DistrustRoot(root_id=old.id))
 
         done = await change(node, DistrustRoot())
-        assert f"the root {old.id} has the same key; run also: caserver connect ca distrust {old.id}" in done.warnings
+        assert f"the root {old.id} has the same key; run also: caserver roots distrust {old.id}" in done.warnings
         last = await change(node, DistrustRoot(root_id=old.id))
         assert "same key" not in str(last.warnings)
         assert {root.id for root in node.state.roots if root.sealed_key is None} == {old.id, renewed.id}
@@ -213,7 +213,7 @@ async def test_a_root_is_withdrawn_with_those_that_vouch_for_it() -> None:
 async def test_the_active_root_is_not_withdrawn_nor_one_that_it_has_cross_signed() -> None:
     async with leading_node() as node:
         first = active(node)
-        with pytest.raises(InvalidConfig, match="caserver connect ca distrust"):
+        with pytest.raises(InvalidConfig, match="caserver roots distrust"):
             await change(node, WithdrawRoot(first.id))
         await change(node, RotateRoot())
         second = active(node)
@@ -229,7 +229,7 @@ async def test_the_active_root_is_not_withdrawn_nor_one_that_it_has_cross_signed
 
 async def test_the_built_in_provider_has_no_intermediate_to_renew() -> None:
     async with leading_node() as node:
-        with pytest.raises(InvalidConfig, match="caserver connect ca rotate"):
+        with pytest.raises(InvalidConfig, match="caserver rotate"):
             await change(node, RenewIntermediate())
 
 

@@ -154,7 +154,7 @@ async def test_omitting_key_and_certificate_keeps_the_operators_root() -> None:
             ("LeafCertTTL", "72h", "24h", False),
             ("CSRMaxPerSecond", "0", "50", True),
         ]
-        with pytest.raises(InvalidConfig, match="connect ca rotate"):
+        with pytest.raises(InvalidConfig, match="caserver rotate"):
             await node.configure({"PrivateKeyBits": 384})
 
 

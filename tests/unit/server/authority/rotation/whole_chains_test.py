@@ -283,8 +283,8 @@ async def test_rotate_below_a_root_from_the_future_names_undo_and_changes_nothin
     await mesh.do("rotate")
     await set_clock(mesh, -365)
     before = mesh.node.state.roots
-    assert "connect ca undo" in str((await mesh.node.change(RotateRoot(dry_run=True))).faults)
-    with pytest.raises(InvalidConfig, match="connect ca undo"):
+    assert "caserver rotate undo" in str((await mesh.node.change(RotateRoot(dry_run=True))).faults)
+    with pytest.raises(InvalidConfig, match="caserver rotate undo"):
         await mesh.do("rotate")
     assert mesh.node.state.roots == before
 
@@ -294,7 +294,7 @@ async def test_a_root_from_the_future_neither_returns_nor_leaves_without_its_cro
     await mesh.do("rotate")
     early = active(mesh.node)
     await set_clock(mesh, -365)
-    with pytest.raises(InvalidConfig, match="connect ca undo"):
+    with pytest.raises(InvalidConfig, match="caserver rotate undo"):
         await mesh.do("distrust")
     await mesh.do("undo")
     with pytest.raises(InvalidConfig, match="is not valid before"):

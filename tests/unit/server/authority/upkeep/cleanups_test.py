@@ -71,7 +71,7 @@ async def test_an_abandoned_cleanup_is_logged_and_not_retried() -> None:
     node, server = scene()
     async with running(node):
         cleanup = await gone_for_good(node, server)
-        assert f"cleanup forget {cleanup.id}" in dict(node.authority.degraded)["CleanupOwed"]
+        assert f"cleanups forget {cleanup.id}" in dict(node.authority.degraded)["CleanupOwed"]
         with capture_logs() as lines:
             await abandon(node, cleanup.id)
         assert await pending_at(node) == ()

@@ -24,7 +24,7 @@ async def advice_after(node, change, code="CANotYetValid"):
     await jump(node, 3 * DAY)
     await change
     await jump(node, -3 * DAY)
-    return dict(node.authority.degraded)[code].partition("run: caserver connect ca ")[2]
+    return dict(node.authority.degraded)[code].partition("run: caserver ")[2]
 
 
 async def is_repaired(node):
@@ -34,7 +34,7 @@ async def is_repaired(node):
 @pytest.mark.parametrize(
     ("change", "command", "repair"),
     [
-        (RotateRoot(), "undo", UndoRotation()),
+        (RotateRoot(), "rotate undo", UndoRotation()),
         (DistrustRoot(root_id=""), "rotate -force-without-cross-signing", RotateRoot(without_cross_signing=True)),
     ],
 )
@@ -48,7 +48,8 @@ async def test_a_root_from_the_future(change, command, repair):
 async def test_an_intermediate_from_the_future():
     async with with_device() as (node, _, _):
         assert (
-            await advice_after(node, node.execute(Caller(request_id="a"), RenewIntermediate())) == "renew-intermediate"
+            await advice_after(node, node.execute(Caller(request_id="a"), RenewIntermediate()))
+            == "roots renew-intermediate"
         )
         await node.execute(Caller(request_id="b"), RenewIntermediate())
         assert await is_repaired(node)
@@ -57,7 +58,7 @@ async def test_an_intermediate_from_the_future():
 async def test_a_root_from_the_future_at_a_provider():
     async with with_device() as (node, _, _):
         advice = await advice_after(node, node.configure({**CONFIG, "Slot": "two"}, provider="device"))
-        assert advice == "set-config -config-file=FILE"
+        assert advice == "config replace -config-file=FILE"
         await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
         assert await is_repaired(node)
 
@@ -65,7 +66,7 @@ async def test_a_root_from_the_future_at_a_provider():
 async def test_a_valid_root_that_was_activated_in_the_future():
     async with leading_node() as node:
         former, own = active(node), operator_root("ec-384")
-        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "undo; then repeat the change"
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "rotate undo; then repeat the change"
         assert not await accepted_by(node, former)
         await node.change(UndoRotation())
         await node.configure(own)
@@ -102,7 +103,7 @@ async def test_an_own_root_that_replaced_vault_in_the_future_is_not_given_up():
     async with leading_node(clock=clock, server=FakeVault(clock)) as node:
         await node.configure(VAULT, provider="vault")
         former, own = active(node), operator_root("ec-384")
-        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "set-config -config-file=FILE"
+        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "config replace -config-file=FILE"
         await node.configure(VAULT, provider="vault")
         await node.configure(own)
         assert await is_repaired(node)

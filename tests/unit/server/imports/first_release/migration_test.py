@@ -125,7 +125,7 @@ def test_an_interrupted_migration_never_starts_and_can_be_repeated(writes):
         migrated("n2", disk)
     disk = disk.after_power_loss()
 
-    with pytest.raises(Corrupt, match="caserver operator migrate"):
+    with pytest.raises(Corrupt, match="caserver migrate"):
         start(disk)
     assert content(migrated("n2", disk)) == content(migrated("n2"))
     assert [disk.read(name + KEPT) for name in FILES] == [CLUSTER.files("n2")[name] for name in FILES]

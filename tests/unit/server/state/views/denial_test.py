@@ -19,7 +19,7 @@ def test_a_denied_service_is_refused_with_the_reason_and_the_remedy() -> None:
     assert refusal is not None
     assert refusal.detail == (
         'Permission denied: an operator has denied the service "old-web" new leaves; '
-        "to allow them again, run: caserver connect ca allow old-web"
+        "to allow them again, run: caserver services allow old-web"
     )
     assert denial(state, "web") is None
     assert denial(applied(state, deny("old-web", request_id="r2", denied=False)), "old-web") is None
