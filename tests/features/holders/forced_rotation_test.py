@@ -150,10 +150,10 @@ async def test_the_chains_fail_while_the_program_of_a_replaced_agent_may_run(fle
     assert (found["IsWarning"], "withdraw" in found["Remedy"]) == (False, False)
 
 
-async def test_without_any_holder_the_chains_fail_and_a_released_spelling_keeps_its_remedy(run):
+async def test_without_any_holder_the_chains_fail_and_both_spellings_have_one_remedy(run):
     await run(FORCE)
 
     (short,), (released,) = await chains(run), await chains(run, "connect ca doctor")
 
     assert "0 confirmed" in short["Remedy"]
-    assert released["Remedy"] == "let them fetch /v1/connect/ca/roots again, or restart them"
+    assert released["Remedy"] == short["Remedy"]

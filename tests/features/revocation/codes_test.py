@@ -87,7 +87,7 @@ def test_the_result_has_the_warnings_of_all_answers_with_their_codes():
 def test_a_removal_is_printed_once():
     removed = DONE | {"Steps": ["nonsense"], "StepCodes": [coded("RemoveRoot", root="aa")]}
 
-    assert Watched(OPEN, removed, force=True).text == "Done: Remove the root aa from the trust bundle."
+    assert Watched(OPEN, removed, force=True).text == "Removed the root aa from the trust bundle."
 
 
 @pytest.mark.parametrize(("code", "last_path"), [("PartnersConfirm", "partners"), ("Other", "revoke")])

@@ -2,6 +2,7 @@
 
 import io
 import json
+import sys
 from contextlib import redirect_stdout
 
 import pytest
@@ -9,6 +10,7 @@ import pytest
 from caserver.cli import main
 from caserver.cli.calls.retries import OUTAGE_MAX
 from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.printers.progress import shown_on
 from tests.testkit.cli import older_revocations
 from tests.testkit.cli.narration import stepping
 from tests.testkit.cli.older_revocations import DONE, failure, queries
@@ -183,13 +185,14 @@ def test_the_last_holder_of_a_large_fleet_does_not_cause_a_count_after_each_coun
     assert pauses == [pause]
 
 
-def test_the_progress_counts_holders_and_seconds():
+def test_the_progress_counts_holders(capsys):
     waiting = READY | BEHIND | {"MayWithdraw": False, "ReissueSeconds": 12}
-    answers, lines = iter([waiting, waiting, READY, READY, DONE]), []
+    answers = iter([waiting, waiting, READY, READY, DONE])
 
-    stepping(lambda _: next(answers), lambda _: None, lines.append, force=False, settle=0).finish({})
+    with shown_on(sys.stdout):
+        stepping(lambda _: next(answers), lambda _: None, print, force=False, settle=0).finish({})
 
-    assert lines == ["Waiting for new leaves; holders behind: 3; others are unknown; running holders move within 12 s."]
+    assert capsys.readouterr().out == "Waiting for 3 holders to get new leaves; others are unknown.\n"
 
 
 def test_a_revocation_that_began_during_a_long_wait_gets_its_own_waits():
@@ -337,7 +340,7 @@ def test_the_result_says_how_many_programs_nobody_has_looked_at(server, capsys, 
     assert revoke(server, "-continue") == 0
 
     shown = capsys.readouterr().out
-    assert ("For 2 of the holders" in shown, "restart each" in shown) == (bool(unchecked),) * 2
+    assert ("for 2 holders" in shown, "restart such" in shown) == (bool(unchecked),) * 2
     assert ("Services refuse the stolen leaves." in shown) == (not unchecked)
 
 

@@ -72,7 +72,7 @@ async def test_a_retry_does_not_call_an_unfinished_revocation_finished(fleet):
 def test_a_command_prints_the_withdrawal_that_comes_while_it_gives_up():
     watched = Watched(OPEN | {"Undelivered": ["b.example"]}, DONE)
 
-    assert "Remove the root aa" in watched.text
+    assert "Removed the root aa" in watched.text
 
 
 def test_a_command_keeps_its_result_if_no_leader_hears_that_it_gives_up():

@@ -40,7 +40,7 @@ def test_the_command_writes_once_and_survives_a_lost_leader():
     watched = Watched(OPEN, failure(0), failure(500), OPEN | {"Step": "withdraw"}, DONE)
 
     assert watched.sent == [{"host": "a", "finish": "true"}]
-    assert watched.text == "Done: Remove the root aa from the trust bundle."
+    assert watched.text == "Removed the root aa from the trust bundle."
 
 
 def test_force_is_sent_with_each_look_and_keeps_the_unknown_holders():
@@ -48,7 +48,7 @@ def test_force_is_sent_with_each_look_and_keeps_the_unknown_holders():
     watched = Watched(*[OPEN | {"Unknown": "lost"}] * 100, removed, force=True)
 
     assert watched.sent[1:] == [{"force": "true", "step": "withdraw"}] * 100
-    assert (watched.report["Unknown"], watched.text.count("Remove the root")) == ("lost", 1)
+    assert (watched.report["Unknown"], watched.text.count("Removed the root")) == ("lost", 1)
 
 
 def test_a_blocked_command_names_each_blocker_once_and_gives_up():

@@ -147,8 +147,7 @@ def test_rotate_says_which_root_follows_and_when_the_old_one_goes(
         "Leaves: 2000, replaced within 40 s\n"
         "The old root is removed after 2026-12-23T07:46:00Z\n"
         "\n"
-        "Warnings:\n"
-        "  weak key\n"
+        "Warning: weak key\n"
     )
 
 

@@ -41,7 +41,8 @@ async def test_the_server_finds_what_the_command_finds_without_it(world, run, ca
 
     by_server = await chains(world, capsys, MASTER)
 
-    assert by_server == await chains(world, capsys, "")
+    by_command = await chains(world, capsys, "")  # without a token, it cannot adapt the remedy to the holders
+    assert by_server | {"Remedy": bool(by_server["Remedy"])} == by_command | {"Remedy": bool(by_command["Remedy"])}
     assert by_server["Result"].endswith(result)
     assert by_server["FailsAt"] == (f"{world.clock.now():%Y-%m-%dT%H:%M:%SZ}" if fails else None)
     assert (bool(by_server["Remedy"]), by_server["IsWarning"]) == (fails, False)
@@ -56,7 +57,8 @@ async def test_a_chain_that_only_some_libraries_reject_is_a_warning(world, run, 
 
     by_server = await chains(world, capsys, MASTER)
 
-    assert by_server == await chains(world, capsys, "")
+    by_command = await chains(world, capsys, "")  # without a token, it cannot adapt the remedy to the holders
+    assert by_server | {"Remedy": bool(by_server["Remedy"])} == by_command | {"Remedy": bool(by_command["Remedy"])}
     assert (by_server["IsWarning"], by_server["FailsAt"]) == (True, None)
 
 

@@ -247,12 +247,12 @@ def test_a_refused_connection_has_a_remedy(capsys: pytest.CaptureFixture[str]) -
 
     assert main(["connect", "ca", "get-config"], {"CONSUL_HTTP_ADDR": address}) == 1
 
-    first, second = capsys.readouterr().err.splitlines()
+    first, second, *_ = capsys.readouterr().err.splitlines()
     assert first == (
         f'Error querying CA configuration: Get "http://{address}/v1/connect/ca/configuration": '
         f"dial tcp {address}: connect: connection refused"
     )
-    assert second.startswith("Is an agent running there? One that was just started needs a moment")
+    assert second.startswith("Check that the server runs")
 
 
 def test_roots_shows_the_active_root_first_and_the_time_left(

@@ -399,11 +399,11 @@ def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure
 
 
 @pytest.mark.parametrize("flags", [[], ["-dry-run"]])
-def test_only_the_short_name_of_revoke_adds_tls_sessions_to_the_warning(server, flags):
+def test_both_spellings_of_revoke_add_tls_sessions_to_the_warning(server, flags):
     server.answers[f"{CA}/revoke"] = DONE | {"Warnings": [OPEN]}
 
     assert f"{OPEN}. TLS sessions" in server.run("revoke", "-host=web-1", *flags)[1]
-    assert f"{OPEN}\n" in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
+    assert f"{OPEN}. TLS sessions" in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
 
 
 @pytest.mark.parametrize(("warnings", "reminds"), [([OPEN], False), (["act now", OPEN], True)])
