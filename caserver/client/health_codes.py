@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from caserver.health.codes import READY_CODES
+from caserver.health.codes import usual_remedy
+from caserver.health.ready_codes import READY_CODES
 
 
 class Code(NamedTuple):
@@ -14,4 +15,4 @@ class Code(NamedTuple):
     remedy: str
 
 
-CODES = {name: Code(row.meaning, row.remedy) for name, row in READY_CODES.items()}
+CODES = {name: Code(row.meaning, str(usual_remedy(name))) for name, row in READY_CODES.items()}

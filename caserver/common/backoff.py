@@ -39,7 +39,12 @@ class RetryTimer:
         self._backoff = Backoff(first, longest)
         self._until = -inf
         self._failing_since = inf
-        self.error = ""  # of the latest attempt; empty if it succeeded
+        self.cause: Exception | str = ""  # why the latest attempt has failed; empty if it succeeded
+
+    @property
+    def error(self) -> str:
+        """The text of ``cause``."""
+        return str(self.cause)
 
     @property
     def remaining(self) -> float:
@@ -51,13 +56,13 @@ class RetryTimer:
         """Seconds since the first failure after the latest reset; 0 without a failure."""
         return max(0.0, self._clock.monotonic() - self._failing_since)
 
-    def failed(self, error: str) -> None:
+    def failed(self, cause: Exception | str) -> None:
         """Begin the next pause."""
         now = self._clock.monotonic()
-        self.error, self._until = error, now + self._backoff.next()
+        self.cause, self._until = cause, now + self._backoff.next()
         self._failing_since = min(self._failing_since, now)
 
     def reset(self) -> None:
         """Forget all failures."""
-        self.error, self._until, self._failing_since = "", -inf, inf
+        self.cause, self._until, self._failing_since = "", -inf, inf
         self._backoff.reset()

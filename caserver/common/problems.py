@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import NamedTuple, Self
-
-Problem = tuple[str, str]  # code and reason
+from typing import NamedTuple
 
 
 class Details(NamedTuple):
@@ -13,24 +11,6 @@ class Details(NamedTuple):
 
     subject: str = ""  # the ID of a root or a cleanup, or the server whose trial has failed
     command: str = ""  # only if it is the whole repair
-
-
-class Detailed(tuple[str, str]):  # noqa: SLOT001 - a tuple cannot have named slots
-    """A problem with details. It is still the pair that released servers exchange."""
-
-    details: Details
-
-    @classmethod
-    def of(cls, code: str, reason: str, *, subject: str = "", command: str = "") -> Self:
-        """Build the problem."""
-        problem = cls((code, reason))
-        problem.details = Details(subject, command)
-        return problem
-
-
-def details_of(problem: Problem) -> Details:
-    """Return the details of a problem that this server has found."""
-    return problem.details if isinstance(problem, Detailed) else Details()
 
 
 class Advice(NamedTuple):

@@ -1,10 +1,13 @@
 """The rules of health, without I/O. The servers apply them; a command does so only for a server of an older release.
 
-* ``codes``: every finding, with its severity and remedy; begin there.
+* ``codes``: every finding, with its severity and its usual remedy; begin there. ``ready_codes``: its first part.
+  ``faults``: how a part of a server reports one. ``quorum``: what a cluster without a leader needs.
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
   ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.
-  ``trials``: for each server's own problems, and whether it can sign.
+  ``signing``: whether each server has tried to sign.
+* ``reported``: collects the faults of all servers. ``former_reported``: the same beside an older server.
+  ``fault_checks``: makes a finding of each.
 * ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.
   ``algorithms``: what is post-quantum. ``issuer``: whether the issuer URL leads to a server.
 

@@ -11,6 +11,7 @@ from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
 from caserver.pki.post_quantum.parameters import HYBRID_GROUP, MLDSA, NEWER_LIBRARY
+from caserver.remedies import outside
 
 if TYPE_CHECKING:
     from caserver.common.answers.algorithms import AlgorithmsInForce
@@ -51,7 +52,7 @@ def check_signatures(found: AlgorithmsInForce | None) -> list[Check]:
             "MLDSAMissing",
             _SIGNATURES,
             f"{each['Name']} has {each['Library']}, so as the leader it cannot prove ML-DSA chains by TLS handshakes",
-            NEWER_LIBRARY,
+            outside(NEWER_LIBRARY),
         )
         for each in found["Servers"]
         if each["Library"] and not each["MLDSA"]
@@ -65,7 +66,7 @@ def check_bundle_form(found: AlgorithmsInForce) -> list[Check]:
         remedy = found["BundleRemedy"]
     else:
         problem, remedy = advice_in(found.get("BundleProblem", ""))
-    return [finding("BundleIncomplete", "partners", problem, remedy)] if problem else []
+    return [finding("BundleIncomplete", "partners", problem, outside(remedy) if remedy else None)] if problem else []
 
 
 def _protection(found: AlgorithmsInForce) -> str:

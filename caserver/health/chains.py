@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
+from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.health.codes import finding
 from caserver.health.facts import Facts
 from caserver.health.holders import holder_counts, is_anyone_behind
 from caserver.pki.checks import Check, Severity
+from caserver.remedies import Remedy, outside, run, runbook
 
 _ALL_CONFIRMED = (
     "all known holders have confirmed the new root, but deleted hosts and programs without a leaf do not report"
-)
-_END_OLD_ROOTS = (
-    "Check the remaining programs with doctor -tls, then remove each of these roots: caserver roots withdraw ID"
 )
 _UNREACHED = "FormerRootsUnreached"
 
@@ -24,7 +23,8 @@ def check_chains(facts: Facts) -> list[Check]:
     """
     if facts.revocation and facts.revocation.get("Step") == "shorten":
         return []  # on purpose, and advice to withdraw a root would skip its waits
-    chains = with_code(facts.chains or _check_bundle(facts))
+    found = facts.chains or _check_bundle(facts)
+    chains = with_code(found)
     holders = facts.holders
     if chains.severity is not Severity.FAILURE or not holders or is_anyone_behind(holders):
         return [chains]
@@ -32,11 +32,19 @@ def check_chains(facts: Facts) -> list[Check]:
     if of_active.severity is Severity.FAILURE:  # no withdrawal helps, and chains may name the active root
         return [chains]
     if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
-        of_former = finding("ChainsDoubtful", "chains", chains.result, f"{_ALL_CONFIRMED}. {_END_OLD_ROOTS}")
+        of_former = finding("ChainsDoubtful", "chains", chains.result, _ending_old_roots(_ALL_CONFIRMED, found.subject))
     else:
-        remedy = f"no holder is known to be behind: {holder_counts(holders)}. {_END_OLD_ROOTS}"
+        remedy = _ending_old_roots(f"no holder is known to be behind: {holder_counts(holders)}", found.subject)
         of_former = finding(_UNREACHED, "chains", chains.result, remedy, fails_at=chains.fails_at)
     return [of_former, of_active] if of_active.remedy else [of_former]
+
+
+def _ending_old_roots(evidence: str, root_id: str) -> Remedy:
+    """Return the steps for the first root; the next look names the next one. An older server tells no ID."""
+    check = outside(f"{evidence}. Check the remaining programs with doctor -tls")
+    if not root_id:
+        return check.then(runbook("roots", to="withdraw these roots"))
+    return check.then(run("roots withdraw", root_id[:ROOT_ID_SHOWN]))
 
 
 def _check_bundle(facts: Facts, *, all_know_active: bool = False) -> Check:
@@ -52,4 +60,4 @@ def with_code(check: Check) -> Check:
     if not check.remedy:
         return check
     code = check.code or ("ChainsDoubtful" if check.is_warning else "ChainsRejected")
-    return finding(code, check.name, check.result, check.remedy, fails_at=check.fails_at)
+    return finding(code, check.name, check.result, outside(check.remedy), fails_at=check.fails_at)

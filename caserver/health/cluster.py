@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING
 from caserver.common.former_sentences.health import read_details
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
-from caserver.health.codes import READY_CODES, finding
+from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
+from caserver.health.ready_codes import READY_CODES
 from caserver.pki.checks import Check, Severity, check_service_names
+from caserver.remedies import Remedy, outside, run, runbook
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Cleanup, Forecast
@@ -24,15 +26,25 @@ if TYPE_CHECKING:
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
+_WITH_COMMAND = {
+    "NotListed": "add it with `{}`, or stop it",
+    "RevocationUnfinished": "run `{}`, unless it is still running",
+    "RootDistrusted": "run `{}` with -dry-run to see which services break, then without",
+    "CANotYetValid": "check the clocks of the servers; then run `{}`",
+    "RotatedInFuture": "check the clocks of the servers; then run `{}`",
+}
 
 EXPIRY_CODES = {1: "ExpiresNow", 7: "ExpiresSoon", 30: "ExpiresLater"}  # by the days within which a person must act
 WARNINGS = {name for name, code in READY_CODES.items() if code.severity is Severity.WARNING}
 NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  # `ready` leaves out their details
-REMEDIES = {name: code.remedy for name, code in READY_CODES.items()}
+REMEDIES = {name: str(usual_remedy(name)) for name in READY_CODES}
 
 
-def check_servers(health: Health, now: datetime | None = None) -> list[Check]:
-    """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending."""
+def check_servers(health: Health, now: datetime | None = None, for_leader: Remedy | None = None) -> list[Check]:
+    """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending.
+
+    ``for_leader`` is what a cluster without a leader needs. It replaces the remedies of single servers.
+    """
     leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
     spare = health["FailureTolerance"]
     margin = f"{spare} more may fail" if spare else "the next failure stops the CA"
@@ -41,26 +53,26 @@ def check_servers(health: Health, now: datetime | None = None) -> list[Check]:
     found = []
     for server in health["Servers"]:
         if fault := _fault_of(server, has_leader=leader is not None):
-            code, text, remedy = fault
+            code, text = fault
             lasted = inf if now is None else _lasted(server, now)
             name = server["Name"]
+            remedy = for_leader or usual_remedy(code, name)
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 
 
-def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str, str] | None:
-    """Return code, text and remedy for a server that is no healthy voter."""
+def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str] | None:
+    """Return code and text for a server that is no healthy voter."""
     if server["SerfStatus"] != "alive":
-        return "ServerUnreachable", "is down or cut off", "start it, or read its log"
+        return "ServerUnreachable", "is down or cut off"
     if has_leader and not server["Healthy"]:
         contact = server["LastContact"]
         rounded = re.sub(r"(?<=\.\d)\d+", "", contact)
         if contact != "never" and go_duration(contact) > _HANGS_AFTER:
-            text = f"does not answer and may hang (last contact: {rounded})"
-            return "ServerUnreachable", text, "restart it, or look for the reason in its log"
-        return "ServerBehind", f"falls behind (last contact: {rounded})", ""
+            return "ServerUnreachable", f"does not answer and may hang (last contact: {rounded})"
+        return "ServerBehind", f"falls behind (last contact: {rounded})"
     if not server["Voter"]:
-        return "NotAVoter", "is catching up and has no vote", "wait, and stop no other server until then"
+        return "NotAVoter", "is catching up and has no vote" if has_leader else "has no vote"
     return None
 
 
@@ -91,7 +103,13 @@ def check_problems(name: str, degraded: Iterable[Degradation]) -> list[Check]:
 def check_problem(name: str, problem: Degradation, lasted: float = inf) -> Check:
     """Return one problem as a finding. ``lasted`` is its age in seconds."""
     found = finding(problem["Code"], name, f"{problem['Code']}: {problem['Reason']}", lasted=lasted)
-    return found._replace(command=read_details(problem).command)
+    return with_its_command(found._replace(command=read_details(problem).command))
+
+
+def with_its_command(check: Check) -> Check:
+    """Put the command into the remedy, if an older server has it only in the reason."""
+    is_missing = check.command not in check.remedy and check.code in _WITH_COMMAND
+    return check._replace(remedy=_WITH_COMMAND[check.code].format(check.command)) if is_missing else check
 
 
 def subjects_of(code: str, degraded: Iterable[Degradation]) -> set[str]:
@@ -107,7 +125,7 @@ def check_cleanups(cleanups: Iterable[Cleanup], degraded: Iterable[Degradation])
             "CleanupHeld",
             "cleanups",
             f"{next(iter(each['Left']), 'a leftover')} may remain at the provider {each['Provider']}: {each['Reason']}",
-            f"to keep it, or after you have removed it yourself, run: caserver cleanups forget {each['ID']}",
+            outside("remove it yourself, or decide to keep it").then(run("cleanups forget", each["ID"])),
         )
         for each in cleanups
         if each["Reason"] and each["ID"] not in failed
@@ -123,7 +141,7 @@ def check_expiry(forecast: Forecast, notices: Mapping[str, int] | None = None) -
             why = f", and its renewal fails: {each['Problem']}" if each["Problem"] else ""
             expires = datetime.fromisoformat(each["ExpiresAt"])
             code = "RenewalFails" if each["Problem"] and not each["Urgent"] else by_notice or "ExpiresSoon"
-            remedy = "" if each["Automatic"] else each["Action"]  # otherwise it is an action of caserver
+            remedy = None if each["Automatic"] else outside(each["Action"])  # otherwise it is an action of caserver
             subject = each["Subject"]
             found.append(finding(code, "expiry", f"{subject} expires{why}", remedy, fails_at=expires, subject=subject))
     later = (f"nothing to replace by hand until {each['ActAt']}" for each in events if not each["Automatic"])
@@ -137,7 +155,11 @@ def check_secret(keyring: Keyring) -> list[Check]:
     problem = "a change of the cluster secret is unfinished, so two secrets admit a server"
     if not (step := keyring.get("NextStep")):
         return []
-    return [finding("SecretChangeUnfinished", "secret", problem, f"{step} See caserver help change-secret")]
+    return [
+        finding(
+            "SecretChangeUnfinished", "secret", problem, outside(step.rstrip(".")).otherwise(runbook("change-secret"))
+        )
+    ]
 
 
 def check_names(services: Iterable[str]) -> list[Check]:
@@ -148,7 +170,16 @@ def check_names(services: Iterable[str]) -> list[Check]:
 def check_logins(risks: Iterable[LoginRisk]) -> list[Check]:
     """Warn of each binding rule and auth method that is unsafe with its issuer."""
     unnamed = "a binding rule or an auth method is unsafe; `caserver doctor` with acl:read names it"
-    return [finding(risk.code, "logins", risk.problem or unnamed, risk.remedy, subject=risk.subject) for risk in risks]
+    return [
+        finding(
+            risk.code,
+            "logins",
+            risk.problem or unnamed,
+            outside(risk.remedy) if risk.remedy else None,
+            subject=risk.subject,
+        )
+        for risk in risks
+    ]
 
 
 def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:
@@ -170,33 +201,42 @@ def check_production(
     name = settings.get("NodeName", "this server")
     found = []
     if settings.get("ACLsEnabled") is False:
-        found.append(("ACLs are off, so every client may do everything", "turn them on, with the default policy deny"))
+        found.append(("ACLs are off, so every client may do everything", runbook("access-control", to="turn ACLs on")))
     elif settings.get("ACLDefaultPolicy") == "allow":
         problem = "the default policy of ACLs is allow, so a client without a token gets every identity"
-        found.append((problem, "give the services tokens, then run caserver acl enable -default-policy=deny"))
+        found.append((problem, outside("give the services tokens").then(run("acl enable -default-policy=deny"))))
     found += _lacks_of_servers(settings, conditions) if settings else ()
     if len(health["Servers"]) < _SERVERS_MIN:
-        found.append((f"the cluster has fewer than {_SERVERS_MIN} servers, so one failure stops the CA", "add servers"))
+        found.append(
+            (
+                f"the cluster has fewer than {_SERVERS_MIN} servers, so one failure stops the CA",
+                runbook("servers", to="add servers"),
+            )
+        )
     topics = {"ACLsEnabled": "ACLs", "HTTPSAddrs": "HTTPS", "Backups": "backups"}
     if unknown := ", ".join(topic for key, topic in topics.items() if settings.get(key) is None):
-        remedy = "upgrade it, or read its configuration" if settings else "use a token that has agent:read"
+        remedy = outside(
+            f"upgrade {name}, or read its configuration" if settings else "use a token that has agent:read"
+        )
         found.append((f"unknown, because {name} does not report it: {unknown}", remedy))
-    return [
-        finding("NotForProduction", "production", problem, f"{remedy}; see caserver help production")
-        for problem, remedy in found
-    ] or [Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")]
+    return [finding("NotForProduction", "production", problem, remedy) for problem, remedy in found] or [
+        Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")
+    ]
 
 
-def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condition]) -> Iterator[tuple[str, str]]:
+def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condition]) -> Iterator[tuple[str, Remedy]]:
     name = settings.get("NodeName", "this server")
     plain = [name] if settings.get("HTTPSAddrs") == [] else []
     plain += [condition.server for condition in conditions if not condition.serves_https]
     if plain:
-        yield f"{plain[0]} does not serve HTTPS", "set tls { auto = true } on every server"
+        yield (
+            f"{plain[0]} does not serve HTTPS",
+            outside("set tls { auto = true } on every server, and restart one server at a time"),
+        )
     unsaved = [name] if settings.get("Backups") == "off" else []
     unsaved += [condition.server for condition in conditions if not condition.writes_backups]
     if unsaved:
-        yield f"{unsaved[0]} writes no automatic backups", 'set snapshot { dir = "..." } on every server'
+        yield f"{unsaved[0]} writes no automatic backups", outside("set snapshot.dir on every server, and reload them")
 
 
 def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Check]:

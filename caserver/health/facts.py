@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
+from caserver.health.faults import Fault
 from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
@@ -35,24 +36,18 @@ TOO_OLD = Gap("a server runs release 0.3.0 or older", "TooOld")
 NO_ACL_READ = Gap("the token lacks acl:read", "NoACLRead")
 
 
-class Fault(NamedTuple):
-    """A problem whose age is known."""
-
-    code: str
-    reason: str
-    lasted: float  # seconds
-
-
 class Condition(NamedTuple):
     """One server by its own account, with the results of its trials."""
 
     server: str
     is_leader: bool
-    faults: tuple[Fault, ...]
+    faults: tuple[Fault, ...]  # without those of the replicated state, and those that the list of servers shows
     untried: str  # why it is unknown whether it can sign
     serves_https: bool
     writes_backups: bool
     is_trial_due: bool = False  # it is untried only for the moment
+    seals_secret: bool | None = None  # it has the setting cluster_secret_seal; None: unknown
+    is_complete: bool = True  # release 0.5.0 tells most faults only in the released routes
 
 
 class ManagementToken(NamedTuple):
@@ -87,7 +82,8 @@ class Facts:
     now: datetime
     level: int
     bundle: Roots
-    problems: Sequence[Degradation] = ()  # the Degraded of /v1/status/ready
+    of_state: Sequence[Fault] = ()  # the faults that are the same on every server
+    problems: Sequence[Degradation] = ()  # the Degraded of /v1/status/ready; only ``former_reported`` needs them
     is_led: bool = True  # health and forecast are those of the leader
     leader_fault: str = ""  # why the requests to a known leader have failed
     is_cut_off: bool = False  # no change of the leader can explain ``leader_fault``

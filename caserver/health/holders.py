@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
+from caserver.remedies import outside
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -98,7 +99,7 @@ def _check_unserved(found: Holders) -> list[Check]:
         return []
     text = f"no agent has given the present roots to {_names(behind)}"
     remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
-    return [finding("HolderBehind", "holders", text, remedy)]
+    return [finding("HolderBehind", "holders", text, outside(remedy) if remedy else None)]
 
 
 def _names(holders: list[Straggler]) -> str:
@@ -113,7 +114,7 @@ def _check_unsure(found: Holders) -> list[Check]:
     if not unsure:
         return []
     text = f"it is not known yet whether these holders run: {_names(unsure)}"
-    return [finding("HoldersUnknown", "holders", text, "look again in a minute")]
+    return [finding("HoldersUnknown", "holders", text, outside("look again in a minute"))]
 
 
 def _may_break(holder: Straggler) -> bool:
@@ -135,7 +136,7 @@ def _check_unseen(found: Holders, code: str) -> list[Check]:
     if not unseen:
         return []
     names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in unseen])
-    return [finding(code, "holders", f"{names}: {unseen[0]['Problem']}", unseen[0]["Remedy"])]
+    return [finding(code, "holders", f"{names}: {unseen[0]['Problem']}", outside(unseen[0]["Remedy"]))]
 
 
 def _check_unverified(found: Holders) -> list[Check]:
@@ -173,7 +174,7 @@ def check_unattended(found: Holders) -> list[Check]:
         "one that has another machine or state path"
     )
     remedy = "if its program still runs, start that agent again; otherwise this warning ends when its leaf expires"
-    return [finding("HolderBehind", "holders", text, remedy)]
+    return [finding("HolderBehind", "holders", text, outside(remedy) if remedy else None)]
 
 
 def _check_holder(holder: Straggler, now: datetime) -> Check:
@@ -187,7 +188,14 @@ def _check_holder(holder: Straggler, now: datetime) -> Check:
         code = "HolderFails"
     elif holder["IsAtRisk"]:
         code = "HolderBreaks" if breaks_at is not None and breaks_at - now < URGENT else "HolderAtRisk"
-    check = finding(code, "holders", text, holder["Remedy"], fails_at=breaks_at, subject=subject)
+    check = finding(
+        code,
+        "holders",
+        text,
+        outside(holder["Remedy"]) if holder["Remedy"] else None,
+        fails_at=breaks_at,
+        subject=subject,
+    )
     return _with_grace(check, holder, now)
 
 
@@ -227,7 +235,7 @@ def check_revocation(found: Holders, *, settle: float, pause: float) -> Check:
     if not waits["BetterLimit"]:
         return Check("revocation", text)
     remedy = f"raise the signing limit: caserver config set CSRMaxPerSecond={waits['BetterLimit']}"
-    return finding("RevocationSlow", "revocation", text, remedy)
+    return finding("RevocationSlow", "revocation", text, outside(remedy) if remedy else None)
 
 
 def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
@@ -258,7 +266,7 @@ def check_blockers(found: Holders, level: int) -> list[Check]:
     elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
         remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
     text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
-    return [finding("RevocationBlocked", "revocation", text, remedy)]
+    return [finding("RevocationBlocked", "revocation", text, outside(remedy) if remedy else None)]
 
 
 def _are_all_skippable(blockers: Blockers) -> bool:

@@ -9,6 +9,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.problems import Advice
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
+from caserver.remedies import outside
 
 if TYPE_CHECKING:
     from caserver.common.answers.jwts import Issuer
@@ -31,4 +32,7 @@ def check_issuer(issuer: Issuer | None) -> list[Check]:
         warnings = [lost_url(issuer["URL"]) for note in notes if note["Code"] == NoteCode.ISSUER_URL_LOST]
     else:
         warnings = [advice_in(warning) for warning in issuer.get("Warnings", ())]
-    return [finding("JWTIssuerLost", "JWT issuer", problem, remedy) for problem, remedy in warnings]
+    return [
+        finding("JWTIssuerLost", "JWT issuer", problem, outside(remedy) if remedy else None)
+        for problem, remedy in warnings
+    ]

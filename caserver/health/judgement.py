@@ -13,12 +13,26 @@ from caserver.health.chains import check_chains
 from caserver.health.codes import finding
 from caserver.health.facts import REPORTS, REPORTS_LEVEL, TOO_OLD, Facts, Gap
 from caserver.health.issuer import check_issuer
-from caserver.health.trials import REVOKING, check_reported, check_signing
+from caserver.health.reported import REVOKING, check_reported
+from caserver.health.signing import check_signing
 from caserver.pki.checks import Check, Severity
+from caserver.remedies import Remedy
 
 Word = Literal["healthy", "warning", "unknown", "problem"]
 
-_CONSEQUENCES = {REVOKING, "CleanupOwed"}  # they wait for the repair of other problems
+_WITHOUT_LEADER = (
+    "NotFounded",
+    "NotListed",
+    "NoLeader",
+)  # no command helps before they end; the most telling one first
+_CONSEQUENCES = {
+    REVOKING,
+    "CleanupOwed",
+    "CANotInitialized",
+    "SigningFails",
+    "CannotSignAsLeader",
+    "RenewalFails",
+}  # they wait for the repair of other problems
 _OUTAGES = {"VaultUnavailable", "ProviderUnavailable"}
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
 
@@ -76,7 +90,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
     reported = check_reported(facts)
     checks = [
         *check_chains(facts),
-        *(cluster.check_servers(facts.health, facts.now) if facts.health else ()),
+        *(cluster.check_servers(facts.health, facts.now, _for_leader(facts)) if facts.health else ()),
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),
@@ -95,6 +109,12 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(algorithms.check_bundle_form(facts.algorithms) if facts.algorithms else ()),
     ]
     return Judgement(checks, _unread(facts), bool(facts.settings.get("DevMode")))
+
+
+def _for_leader(facts: Facts) -> Remedy | None:
+    """Return what the server that answers knows about the way to a leader."""
+    own = {fault.code: fault.remedy for condition in facts.conditions[:1] for fault in condition.faults}
+    return None if facts.is_led else own.get("NotFounded") or own.get("NoLeader")
 
 
 def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
@@ -142,9 +162,10 @@ def _unread(facts: Facts) -> dict[str, Gap]:
     return unread
 
 
-def _order(check: Check) -> tuple[int, bool, bool]:
+def _order(check: Check) -> tuple[int, int, bool, bool]:
     """Put causes first. Chains fail while another problem prevents a root, so they come late."""
-    return _WORST_FIRST.index(check.severity), check.code in _CONSEQUENCES, check.name == "chains"
+    place = _WITHOUT_LEADER.index(check.code) if check.code in _WITHOUT_LEADER else len(_WITHOUT_LEADER)
+    return _WORST_FIRST.index(check.severity), place, check.code in _CONSEQUENCES, check.name == "chains"
 
 
 def _counted(number: int, noun: str) -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from math import inf
 
-from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
+from caserver.health.ready_codes import GRACE
 
 # Their ages are exact, and each step of a rolling restart causes them anew.
 _RECURRING = {"NoLeader", "ServerUnreachable"}

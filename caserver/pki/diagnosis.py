@@ -96,7 +96,12 @@ def check_bundle(bundle: TrustBundle, now: datetime, *, all_know_active: bool = 
     """
     active = next((root for root in bundle.roots if root.active), None)
     if active is None:
-        return Check("chains", "the CA has no active root and signs nothing", "follow the other problems here", now)
+        return Check(
+            "chains",
+            "the CA has no active root and signs nothing",
+            "wait up to 30 s until the leader has made the first root",
+            now,
+        )
     chain = active.chain(now)
     # A cross-signed certificate has the key of its root, so it is another certificate of the issuer.
     issuers = [
@@ -156,7 +161,7 @@ def _refusal_check(refusing: list[Root], accepting: list[Root], now: datetime) -
     oldest = min(root.create_index for root in accepting)
     if all(root.create_index > oldest for root in refusing):  # every bundle with one of them has that older root
         return Check("chains", problem, "give programs with a copy of it the whole trust bundle", is_warning=True)
-    return Check("chains", problem, _FETCH_ROOTS, now, code=_UNREACHED)
+    return Check("chains", problem, _FETCH_ROOTS, now, code=_UNREACHED, subject=refusing[0].id)
 
 
 def _within_overlap(
@@ -208,7 +213,7 @@ def _library_check(
 
 def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
     problem = f"services that know only {root} may reject leaves, above all those written in Go: {fault}"
-    return Check(name, problem, "rotate to another root" if root.active else _FETCH_ROOTS, now)
+    return Check(name, problem, "rotate to another root" if root.active else _FETCH_ROOTS, now, subject=root.id)
 
 
 def check_certificate(

@@ -17,7 +17,8 @@ from caserver.common.telemetry.metrics import METRICS, Metric
 from caserver.common.text.fields import format_go_duration
 from caserver.common.text.setting import Setting
 from caserver.errors import ErrorCode
-from caserver.health.codes import CODES, Code
+from caserver.health.codes import CODES, usual_remedy
+from caserver.health.ready_codes import Code
 from caserver.host.signer import settings as signer
 from caserver.host.workload import known_keys as workload
 from caserver.server.api.routes.table import ROUTES
@@ -127,8 +128,8 @@ def _metrics(metrics: Iterable[Metric]) -> str:
 
 
 def _codes() -> str:
-    rows = ((f"`{name}`", _severity(code), code.meaning, code.remedy) for name, code in CODES.items())
-    return _table(("Code", "Severity", "Problem", "Advice of `doctor`"), rows)
+    rows = ((f"`{name}`", _severity(code), code.meaning, str(usual_remedy(name))) for name, code in CODES.items())
+    return _table(("Code", "Severity", "Problem", "Usual remedy"), rows)
 
 
 def _severity(code: Code) -> str:

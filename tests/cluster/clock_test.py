@@ -15,6 +15,7 @@ from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.operations.cluster import ReadServers
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.stored.model import CAState
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.in_process import InProcessCluster, Member, in_process_cluster
 from tests.testkit.waiting import HANG_LIMIT
 
@@ -32,7 +33,7 @@ async def a_cluster() -> AsyncIterator[tuple[InProcessCluster, Member, list[Memb
 
 async def until_reported(member: Member, *, reported: bool = True) -> None:
     async with asyncio.timeout(HANG_LIMIT):
-        while ("ClockSkew" in dict(member.authority.degraded)) != reported:  # noqa: ASYNC110  # each evaluation reads the clock
+        while ("ClockSkew" in degraded(member.authority)) != reported:  # noqa: ASYNC110  # each evaluation reads the clock
             await asyncio.sleep(0.05)
 
 
@@ -73,13 +74,13 @@ async def test_a_leader_with_a_wrong_clock_refuses_to_sign_and_causes_no_electio
             assert _term(member.state, member.raft.leadership) == term
             assert all(member.raft.leadership.peers.values())
             assert member.state.index == index
-        assert all("ClockSkew" not in dict(member.authority.degraded) for member in followers)
+        assert all("ClockSkew" not in degraded(member.authority) for member in followers)
 
         leader.set_wall(0.0)
         with pytest.raises(Unavailable, match="steady"):
             await followers[0].sign()
         await asyncio.sleep(1.5)  # until it knows the clocks of the others again
-        assert "ClockSkew" in dict(leader.authority.degraded)
+        assert "ClockSkew" in degraded(leader.authority)
         cluster.clock.step(timedelta(seconds=61))
         await until_reported(leader, reported=False)
         assert await followers[0].sign()
@@ -90,11 +91,11 @@ async def test_a_follower_with_a_wrong_clock_reports_it_and_the_leader_signs() -
         followers[0].set_wall(-45.0)
         await until_reported(followers[0])
 
-        assert "from the other servers" in dict(followers[0].authority.degraded)["ClockSkew"] or (
-            "jumped" in dict(followers[0].authority.degraded)["ClockSkew"]
+        assert "from the other servers" in degraded(followers[0].authority)["ClockSkew"] or (
+            "jumped" in degraded(followers[0].authority)["ClockSkew"]
         )
         assert await followers[0].sign()
-        assert "ClockSkew" not in dict(leader.authority.degraded)
+        assert "ClockSkew" not in degraded(leader.authority)
 
 
 async def wrong_clocks(member, *, count):

@@ -20,6 +20,7 @@ from caserver.server.operations.ca import DistrustRoot, IssuedLeaf, RevocationSt
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored.model import CARoot, CAState, Stolen
+from tests.testkit.judges.faults import degraded
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab
@@ -92,7 +93,7 @@ class Rig:
         """Wait until the leader is healthy. A step of the clock during a health check looks like a timeout."""
 
         async def repeat() -> None:
-            while (await self.cluster.leader()).authority.degraded:
+            while degraded((await self.cluster.leader()).authority):
                 self.cluster.clock.step(timedelta(seconds=20))
                 await asyncio.sleep(RETRY)
 

@@ -25,6 +25,7 @@ from tests.testkit.builders.company import Company
 from tests.testkit.builders.opened_keys import open_root_key
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, Killed, ManualClock, Tripwire, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import KEYRING, Node, active, build_node, operator_root, running, why_not
 
 VAULT_A, VAULT_B = (
@@ -84,7 +85,7 @@ async def check_whole(node: Node, leaves: list[IssuedLeaf]) -> None:
     """Check the invariants after an interruption, once there is a leader again."""
     state = node.state
     assert state.change is None
-    assert node.authority.degraded == ()
+    assert degraded(node.authority) == {}
     for root in state.roots:
         assert (open_root_key(root, KEYRING) is None) == (root.provider == "vault" or root.distrusted_at is not None)
     for leaf in leaves:

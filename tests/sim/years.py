@@ -19,6 +19,7 @@ from caserver.server.authority.upkeep.forecast import fails_at
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.state.machine.ledger import BACKDATED
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.paths import verify_chain, verify_whole_chain
 from tests.testkit.rigs.nodes import DAY, Node, build_node, initial_configuration, running, split_chain
 
@@ -98,9 +99,9 @@ async def _maintain(node: Node, life: Life, *, failing: bool) -> bool:
     life.days_overdue += overdue
     if rotated != (is_due and not failing):
         life.faults.append(f"day {life.days}: rotated={rotated}, but the forecast was {expected}")
-    fails, degraded = fails_at(node.authority.expiries), dict(node.authority.degraded)
-    if (fails is not None, "RotationFailed" in degraded) != (overdue, overdue):
-        life.faults.append(f"day {life.days}: overdue={overdue}, but the forecast is a failure at {fails}, {degraded}")
+    fails, faults = fails_at(node.authority.expiries), degraded(node.authority)
+    if (fails is not None, "RotationFailed" in faults) != (overdue, overdue):
+        life.faults.append(f"day {life.days}: overdue={overdue}, but the forecast is a failure at {fails}, {faults}")
     return rotated
 
 

@@ -157,7 +157,7 @@ def _check_of(result: CheckResult) -> Check:
 
 
 def _refusal(failure: CommandFailed) -> Check:
-    remedy = "try again, with a token that has operator:read: -token-file=FILE"
+    remedy = "try again, with a token that has operator:read in -token-file"
     if is_unknown_token(failure.__cause__):
         remedy += "; if the token is right, the servers may have started empty: caserver help restore"
     return Check("CA", str(failure), remedy)

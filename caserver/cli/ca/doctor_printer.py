@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
+from itertools import groupby
+from operator import attrgetter
 from typing import NamedTuple
 
 from caserver.cli.ca.checkup import label
@@ -41,7 +43,7 @@ class DoctorPrinter:
             "Checks": as_documents(checks),
             "NotChecked": found.judgement.not_checked,
         }
-        text = "".join(_lines(check, found.now) for check in checks) + self._ending(checks, found.judgement.unread)
+        text = "".join(_lines(checks, found.now)) + self._ending(checks, found.judgement.unread)
         show(parsed, document, lambda _: text)
 
     def _shown(self, found: Examination) -> list[Check]:
@@ -66,13 +68,20 @@ def _verdict(checks: list[Check], unread: Mapping[str, Gap]) -> str:
     return f"\n{paint('All checks have passed.', Colour.GOOD)}\n"
 
 
-def _lines(check: Check, now: datetime) -> str:
-    """Return one line for a check, and a second one with the remedy if something is wrong."""
-    text = f"{padded(label(check), 6)}{check.name:13}{one_line(check.result)}"
-    if check.fails_at is not None:
-        is_broken = (check.fails_at - now).total_seconds() <= _ASKING
-        text += " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"
-    return text + (f"\n{'':19}-> {one_line(check.remedy)}\n" if check.remedy else "\n")
+def _lines(checks: Sequence[Check], now: datetime) -> Iterator[str]:
+    """Yield one line for each check. Neighbours with the same remedy share its line."""
+    for remedy, group in groupby(checks, attrgetter("remedy")):
+        for check in group:
+            yield f"{padded(label(check), 6)}{check.name:13}{one_line(check.result)}{_when(check, now)}\n"
+        if remedy:
+            yield f"{'':19}-> {one_line(remedy)}\n"
+
+
+def _when(check: Check, now: datetime) -> str:
+    if check.fails_at is None:
+        return ""
+    is_broken = (check.fails_at - now).total_seconds() <= _ASKING
+    return " (broken now)" if is_broken else f" (breaks in {left(check.fails_at.isoformat(), now)})"
 
 
 def one_line(text: str) -> str:

@@ -13,8 +13,8 @@ from caserver.cli.frame.durations import seconds_of
 from caserver.cli.frame.flags import Flag, Kind, Parsed
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers import progress
-from caserver.health.codes import GRACE
 from caserver.health.judgement import Judgement
+from caserver.health.ready_codes import GRACE
 from caserver.pki.checks import Check, Severity
 
 _POLL = 1.0  # seconds

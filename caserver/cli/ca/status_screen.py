@@ -21,6 +21,7 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.health.facts import HOSTS
 from caserver.health.holders import revocation_facts
 from caserver.pki.checks import as_documents
+from caserver.remedies import run
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca_status import CAStatus, RotationStatus
@@ -28,7 +29,8 @@ if TYPE_CHECKING:
 _COLOURS = {"healthy": Colour.GOOD, "warning": Colour.WARNING, "problem": Colour.BAD, "unknown": Colour.WARNING}
 _WIDTH, _HEIGHT = 100, 23  # the 24th line has the prompt
 _TITLE, _LABEL = 12, 6  # columns before a fact, and before a problem or the next step
-_LONG = 4  # lines of the first problem, and of the next step
+_LONG = 4  # lines of the first problem
+_STEP_MAX = 420  # characters of the next step. A part of a remedy may do harm, so it is never cut.
 _NAMED = 3
 _COMMAND = re.compile(r"(?<=: )caserver [^;,]+|`caserver [^`]+`")
 
@@ -62,7 +64,8 @@ class Screen:
         width = max(2 * _TITLE, min(_WIDTH, size_of(sys.stdout).columns))
         most = 1 if width == _WIDTH else _LONG  # a narrow terminal gets more lines instead of fewer words
         facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, most)]
-        step = _item(paint("Next:", Colour.STRONG), self._next, _LABEL, width, _LONG)
+        advice = self._next if len(self._next) <= _STEP_MAX else str(run("doctor", to="read the remedy"))
+        step = _item(paint("Next:", Colour.STRONG), advice, _LABEL, width, _STEP_MAX)
         problems = self._problems(width, _HEIGHT - len(facts) - len(step) - 4)  # the headline, and three empty lines
         parts = ([paint(self._judgement.headline, _COLOURS[self._judgement.word])], problems, facts, step)
         return "\n\n".join("\n".join(each) for each in parts if each)

@@ -14,7 +14,7 @@ from caserver.cli.frame.flags import Parsed
 from caserver.cli.released.checkup import FrozenCheckup
 from caserver.health.algorithms import KEY_EXCHANGE
 from caserver.health.facts import Gap
-from caserver.health.trials import SIGNING
+from caserver.health.signing import SIGNING
 from caserver.pki.checks import Check
 
 _INFORMING = (KEY_EXCHANGE, SIGNING, FOLDER)

@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from caserver.common.environment import Clock
 from caserver.common.text.times import format_time
 from caserver.errors import CommitFailed, Unavailable
+from caserver.health.faults import Fault
 from caserver.pki.certificates import serial_text
 from caserver.server.acl.permissions import Caller
 from caserver.server.acl.refusals import Refusal
@@ -58,9 +59,9 @@ class Audit:
         self._delivered: dict[tuple[int, str, str], None] = {}  # oldest first
 
     @property
-    def degraded(self) -> tuple[tuple[str, str], ...]:
-        """(code, reason) while lines cannot be written."""
-        return () if self._trail is None or self._trail.fault is None else (("AuditFailed", self._trail.fault),)
+    def faults(self) -> tuple[Fault, ...]:
+        """A fault while lines cannot be written."""
+        return () if self._trail is None or self._trail.fault is None else (Fault("AuditFailed", self._trail.fault),)
 
     @property
     def seq(self) -> int:

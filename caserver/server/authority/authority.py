@@ -4,7 +4,7 @@ Step 4 of a leaf: dispatch the request. ``Authority.handlers`` and ``write_handl
 
 At the start of a term, ``_start`` initializes an empty cluster, completes the change that a former leader announced, and
 opens the CA key. Then ``maintenance`` runs until the term ends. If the CA fails, the server keeps its leadership: it retries
-with backoff, shows the error in ``degraded`` and goes on serving reads. It creates a root only after a barrier has proven
+with backoff, shows the error in ``faults`` and goes on serving reads. It creates a root only after a barrier has proven
 that the log holds none.
 """
 
@@ -25,12 +25,11 @@ from caserver.errors import (
     CaserverError,
     ConnectDisabled,
     Corrupt,
-    InvalidConfig,
     NotInitialized,
-    ProviderRefused,
     ProviderUnavailable,
     Unavailable,
 )
+from caserver.health.faults import Fault
 from caserver.server.acl.gate import UNKNOWN_ACCESSOR, Gate, admit, recorded
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller
 from caserver.server.authority.access.tokens import Tokens
@@ -42,7 +41,7 @@ from caserver.server.authority.federation.partners import Partners
 from caserver.server.authority.federation.refresh import Refresh
 from caserver.server.authority.federation.sequence import raise_sequence
 from caserver.server.authority.grants.services import ServiceGrants
-from caserver.server.authority.initialization import REMEDY, REMEDY_WITH_ACLS, Initialization
+from caserver.server.authority.initialization import Initialization, start_fault
 from caserver.server.authority.jwts.keys import JWTKeys
 from caserver.server.authority.jwts.signing import JWTSigning
 from caserver.server.authority.key_reach import KeyReach
@@ -68,10 +67,10 @@ from caserver.server.authority.upkeep.forecast import forecast
 from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper, FailureKeeper
 from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.needed_keys import AskBackups
-from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth, Symptom
+from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
-from caserver.server.authority.upkeep.validity import validity_problems
+from caserver.server.authority.upkeep.validity import validity_faults
 from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.ca_settings.comparison import not_in_force
 from caserver.server.ca_settings.configuration import CAConfiguration
@@ -269,7 +268,7 @@ class Authority:
             log, seals=keys.jwt, guard=self.clock_guard, clock=clock, entropy=entropy, workers=workers
         )
         self._refresh = Refresh(log, download=download, clock=clock, entropy=entropy)
-        self._start_error = ""  # why the CA did not start; empty if it did
+        self._start_fault: Fault | None = None  # why the CA did not start
         self._retry_now = asyncio.Event()  # set when the configuration changed: do not wait for the backoff
         self._logged_writes: dict[str, None] = {}  # request IDs, oldest first
         grants = ServiceGrants(
@@ -333,26 +332,20 @@ class Authority:
         return self._initialization.is_done
 
     @property
-    def degraded(self) -> tuple[tuple[str, str], ...]:
-        """Reasons why the CA is degraded: (code, text), each code once."""
+    def faults(self) -> tuple[Fault, ...]:
+        """The faults of this server's own work for the CA."""
         if self._initial is None:
             return ()
-        found = []
-        if self._start_error:
-            found.append(("CATrouble", self._start_error))
-        if (fault := self.clock_guard.fault()) is not None:
-            found.append(("ClockSkew", fault))
-        found += validity_problems(self._log.state, epoch_seconds(self._clock), is_clock_trusted=fault is None)
-        found += [*self._maintenance.problems, *self._health.latest.problems]
-        unique: dict[str, tuple[str, str]] = {}
-        for problem in found:
-            unique.setdefault(problem[0], problem)
-        return tuple(unique.values())
+        own = self._start_fault, self.clock_guard.as_fault()
+        return (*filter(None, own), *self._maintenance.faults, *self._signing_trials.ability.faults)
 
     @property
-    def upkeep_symptoms(self) -> tuple[Symptom, ...]:
-        """The failed renewal and cleanup of ``degraded``, with their ages."""
-        return self._maintenance.symptoms
+    def certificate_faults(self) -> list[Fault]:
+        """The faults of the CA's certificates, which are the same on every server."""
+        if self._initial is None:
+            return []
+        is_trusted = self.clock_guard.fault() is None
+        return validity_faults(self._log.state, epoch_seconds(self._clock), is_clock_trusted=is_trusted)
 
     @property
     def ability(self) -> Ability:
@@ -363,10 +356,10 @@ class Authority:
         """Return ``ability`` after a new trial, within six seconds. Callers within one second share the trial."""
         return self.ability if self._initial is None else await self._signing_trials.try_now()
 
-    def problems_of_others(self, *, named: bool) -> tuple[tuple[str, str], ...]:
-        """Return code and reason for partners, and for a caller at the signing limit; only operators may read ``named`` ones."""
+    def faults_of_others(self, *, named: bool) -> tuple[Fault, ...]:
+        """Return the faults of partners, and of a caller at the signing limit; only operators may read ``named`` ones."""
         found = self._limiter.runaways.found(self._clock.monotonic())
-        return (*runaways.problems(found, self._log.state.acl if named else None), *self._refresh.problems(named=named))
+        return (*runaways.faults(found, self._log.state.acl if named else None), *self._refresh.faults(named=named))
 
     def set_initial(self, initial: CAConfiguration) -> None:
         """Replace the configuration for a new cluster and try to initialize the cluster at once."""
@@ -405,7 +398,7 @@ class Authority:
                     raise RuntimeError("the CA's task ended before the term")
                 self._keys.forget()
                 self._jwts.forget()
-                self._start_error = ""
+                self._start_fault = None
         finally:
             await self._issuance.close()
             await self._tasks.close()
@@ -431,16 +424,14 @@ class Authority:
         try:
             await self._start(initial)
         except (CaserverError, Corrupt) as exc:
-            from_settings = isinstance(exc, InvalidConfig | ProviderRefused | ProviderUnavailable)
-            remedy = REMEDY_WITH_ACLS if self._gate.mode.enabled else REMEDY
-            self._start_error = f"{exc}\n{remedy}" if from_settings and not self.is_initialized else str(exc)
-            _log.warning("the CA is not ready; retrying", error=self._start_error)
+            self._start_fault = start_fault(exc, is_new=not self.is_initialized, has_acls=self._gate.mode.enabled)
+            _log.warning("the CA is not ready; retrying", error=self._start_fault.text)
             return False
         except Exception:  # noqa: BLE001 - a bug in the CA must not end the leadership; logged with its traceback
-            self._start_error = "internal error, see the log of the leader"
+            self._start_fault = Fault("CATrouble", "internal error, see the log of the leader")
             _log.exception("the CA is not ready; retrying")
             return False
-        self._start_error = ""
+        self._start_fault = None
         return True
 
     async def _start(self, initial: CAConfiguration) -> None:
@@ -531,9 +522,9 @@ class Authority:
                 await self._reach.transfer_leadership_if_key_fails(exc)
             raise
         except NotInitialized as exc:
-            if not self._start_error:
+            if not self._start_fault:
                 raise
-            raise NotInitialized(f"{exc.detail}: {self._start_error}") from exc
+            raise NotInitialized(f"{exc.detail}: {self._start_fault.text}") from exc
         except Unavailable as exc:
             if type(exc) is Unavailable and self._reach.key_made_ago < DROP_AFTER:
                 raise self._reach.busy(exc.detail) from exc  # it was dropped while it waited for the key

@@ -21,6 +21,8 @@ import structlog
 
 from caserver.common.environment import Clock
 from caserver.errors import Unavailable
+from caserver.health.faults import Fault
+from caserver.remedies import outside, wait
 from caserver.server.raft.ports import CLOCK_SKEW_MAX
 from caserver.server.replication.log import Log
 
@@ -50,7 +52,15 @@ class ClockGuard:
         if self._faulty_at is None or now - self._faulty_at >= STEADY:
             self._faulty_at = None
             return None
-        return self._reason
+        return f"{self._reason}: correct it; signing and rotations resume after it has been steady for {STEADY:g} s"
+
+    def as_fault(self) -> Fault | None:
+        """Return ``fault`` with its remedy."""
+        if self.fault() is None:
+            return None
+        steady = wait(STEADY + CHECK_EVERY, until="the server trusts its clock again")
+        remedy = outside(f"check the clock of {self._log.leadership.node}, and correct it with NTP").then(steady)
+        return Fault("ClockSkew", self._reason, remedy)
 
     def require(self) -> None:
         """Raise Unavailable while the clock cannot be trusted."""
@@ -98,4 +108,4 @@ class ClockGuard:
     def _distrust(self, now: float, reason: str) -> None:
         self._faulty_at = now
         self.was_wrong.set()
-        self._reason = f"{reason}: correct it; signing and rotations resume after it has been steady for {STEADY:g} s"
+        self._reason = reason

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
-from caserver.common.problems import Details, Problem, details_of
+from caserver.common.problems import Details
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
+from caserver.health.faults import Fault
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import LIMIT
 from caserver.server.authority.writes import Attempt, WriteHandlers
@@ -29,6 +30,7 @@ from caserver.server.operations.cluster import (
     ServerStatus,
     TransferLeadership,
 )
+from caserver.server.operations.former_health import as_details, as_pairs
 from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.operations.table import Handlers
 from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
@@ -51,25 +53,25 @@ class ClusterServers:
         *,
         raft: Raft,
         clock: Clock,
-        problems: Callable[[], tuple[tuple[str, str], ...]],
+        of_ca: Callable[[], Sequence[Fault]],
         certificates: Callable[[], Sequence[Expiry]],
         record: Callable[[Mapping[str, object]], None] = lambda _: None,
-        degraded: Callable[[], Iterable[tuple[str, str]]] | None = None,
+        of_server: Callable[[], Sequence[Fault]] | None = None,
         seals_secret: Callable[[], bool] = bool,
     ) -> None:
-        """``problems`` returns code and reason of everything that degrades the CA here.
+        """``of_ca`` returns the faults of the CA here, for the released routes.
 
         ``certificates`` returns the expiry of this server's HTTPS certificate. ``record`` writes to the audit trail.
-        ``degraded`` returns all problems of this server, if there are more than ``problems``.
+        ``of_server`` returns all faults of this server, if there are more than ``of_ca``.
         ``seals_secret`` returns whether this server has commands to seal its secret.
         """
         self._log = log
         self._raft = raft
         self._clock = clock
-        self._problems = problems
+        self._of_ca = of_ca
         self._certificates = certificates
         self._record = record
-        self._degraded = degraded or problems
+        self._of_server = of_server or of_ca
         self._seals_secret = seals_secret
         self.handlers: Handlers = {
             ReadServers: self._read,
@@ -89,9 +91,9 @@ class ClusterServers:
         status = await self._raft.status()
         if not status.leadership.is_leader:
             raise NotLeader("this server is not the leader")
-        problems = (*self._problems(), *_wrong_clocks(status))
+        faults = (*self._of_ca(), *_wrong_clocks(status))
         found = replace(
-            servers(status, now=self._clock.now().timestamp()), problems=problems, details=self._details(problems)
+            servers(status, now=self._clock.now().timestamp()), problems=as_pairs(faults), details=self._details(faults)
         )
         return found if self._log.state.level >= AddPeer.operation.level else ServersRead(found.servers, found.problems)
 
@@ -99,11 +101,11 @@ class ClusterServers:
         return ForecastRead.at_level(self._log.state.level, self._certificates())
 
     async def _read_problems(self, _caller: Caller, _request: ReadProblems) -> ProblemsRead:
-        problems = tuple(self._degraded())
-        return ProblemsRead(problems, self._seals_secret(), self._details(problems))
+        faults = self._of_server()
+        return ProblemsRead(as_pairs(faults), self._seals_secret(), self._details(faults))
 
-    def _details(self, problems: Iterable[Problem]) -> tuple[Details, ...] | UnsetType:
-        return tuple(map(details_of, problems)) if self._log.state.level >= CODES_LEVEL else UNSET
+    def _details(self, faults: Iterable[Fault]) -> tuple[Details, ...] | UnsetType:
+        return as_details(faults) if self._log.state.level >= CODES_LEVEL else UNSET
 
     async def _add(self, request: AddPeer, _attempt: Attempt) -> PeersChanged:
         leadership, address = self._log.leadership, ServerAddress(request.host, request.port)
@@ -199,12 +201,12 @@ def failure_tolerance(found: ServersRead) -> int:
     return max(0, voters - (len(found.servers) // 2 + 1))
 
 
-def _wrong_clocks(status: RaftStatus) -> list[tuple[str, str]]:
+def _wrong_clocks(status: RaftStatus) -> list[Fault]:
     """Report the followers whose clocks differ from that of the leader, unless the leader doubts its own."""
     if abs(status.leadership.clock_offset) > LIMIT:
         return []
     return [
-        ("ClockSkew", f"the wall clock of the follower {name} differs by {peer.clock_ahead:+.0f} s")
+        Fault("ClockSkew", f"the wall clock of the follower {name} differs by {peer.clock_ahead:+.0f} s")
         for name, peer in sorted(status.peers.items())
         if peer.listed and peer.connected and abs(peer.clock_ahead) > LIMIT
     ]

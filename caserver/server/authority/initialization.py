@@ -14,10 +14,20 @@ from msgspec import UNSET, structs
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.fields import fault_text
-from caserver.errors import CommitUnknown, Conflict, InvalidConfig, ProviderUnavailable
+from caserver.errors import (
+    CaserverError,
+    CommitUnknown,
+    Conflict,
+    Corrupt,
+    InvalidConfig,
+    ProviderRefused,
+    ProviderUnavailable,
+)
+from caserver.health.faults import Fault
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from, signing_uri
+from caserver.remedies import outside, run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.intent import check_index
 from caserver.server.authority.rotation.plan import require_own_path
@@ -33,11 +43,6 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Reason, Refused
 
 INSPECT_TIMEOUT = 30.0  # seconds
-_CORRECT = "the CA is not initialized: correct ca_config in the files of all servers and"
-REMEDY = f"{_CORRECT} run `caserver reload` there, or write a configuration with `caserver config replace`"
-REMEDY_WITH_ACLS = (
-    f"{_CORRECT} send them SIGHUP (systemctl reload caserver)"  # commands need a token, and none exists yet
-)
 
 _log = structlog.get_logger("caserver.authority.initialization")
 
@@ -171,3 +176,21 @@ class Initialization:
             return await within(self._clock, INSPECT_TIMEOUT, provider.inspect())
         except TimeoutError:
             raise ProviderUnavailable("the CA provider did not answer in time") from None
+
+
+def start_fault(error: CaserverError | Corrupt, *, is_new: bool, has_acls: bool) -> Fault:
+    """Return why the CA has not started. Until the CA is initialized, the files of the servers have its configuration."""
+    fault = Fault.of("CATrouble", error)
+    if not (is_new and isinstance(error, InvalidConfig | ProviderRefused | ProviderUnavailable)):
+        return fault
+    # With ACLs, commands need a token, and none exists yet.
+    reload = (
+        outside("send them SIGHUP (systemctl reload caserver)")
+        if has_acls
+        else run("reload", to="apply it on each server")
+    )
+    remedy = outside("correct ca_config in the files of all servers").then(reload)
+    if isinstance(error, ProviderUnavailable) and fault.remedy:  # the leader tries again by itself
+        remedy = fault.remedy.otherwise(remedy, "if a setting is wrong")
+        return fault._replace(reason=f"{fault.reason}\nthe CA is not initialized", remedy=remedy)
+    return Fault("CATrouble", f"{error}\nthe CA is not initialized", remedy)

@@ -17,6 +17,7 @@ from caserver.common.environment import Clock
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.errors import CaserverError, DeviceBusy, InvalidConfig, NotLeader, ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.device_sharing import DeviceSharing
 from caserver.server.operations.cluster import CheckKey, KeyChecked, ReadDeviceUse
@@ -45,11 +46,6 @@ def active_key(state: CAState) -> CheckKey | None:
     if root is None or not root.key_name:
         return None
     return CheckKey(root.key_name.provider, root.key_name.label, key_of(lineage(root).issuer))
-
-
-def with_code(problem: str) -> tuple[tuple[str, str], ...]:
-    """Return code and reason for the problem of a server; nothing if it has none."""
-    return (("KeyUnreachable", problem),) if problem else ()
 
 
 def _occasion(state: CAState, leadership: Leadership) -> tuple[int, bool, bool]:
@@ -96,9 +92,9 @@ class KeyReach:
         return self._problem if self._problem and self._watched == active_key(self._log.state) else ""
 
     @property
-    def problems(self) -> tuple[tuple[str, str], ...]:
-        """Code and reason of ``problem``."""
-        return with_code(self.problem)
+    def faults(self) -> tuple[Fault, ...]:
+        """``problem`` as a fault."""
+        return (Fault("KeyUnreachable", self.problem),) if self.problem else ()
 
     async def run(self) -> None:
         """Test the key of the active root, until cancelled."""

@@ -22,6 +22,8 @@ from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import CaserverError
+from caserver.health.faults import Fault
+from caserver.remedies import outside, run
 from caserver.server.acl.gate import SHA256_LEVEL
 from caserver.server.acl.permissions import Caller
 from caserver.server.config.acl_settings import ACLSettings
@@ -101,31 +103,31 @@ class ACLUpkeep:
         self._written: Secret | None = None
 
     @property
-    def problems(self) -> tuple[tuple[str, str], ...]:
-        """Code and reason if the settings of this server differ from the stored mode."""
+    def faults(self) -> tuple[Fault, ...]:
+        """A fault if the settings of this server differ from the stored mode."""
         stored, settings = self._log.state.acl.mode, self._settings()
         own = ACLMode(settings.enabled, settings.default_allow)
         if stored is None or str(stored) == str(own):
             return ()
-        reason = (
-            f"the acl block of this server's file says {own}, but the cluster uses its stored mode, {stored}; "
-            "correct the file and reload, or change the mode with `caserver acl enable` or `caserver acl disable`"
-        )
-        return (("ACLModeDiffers", reason),)
+        reason = f"the acl block of this server's file says {own}, but the cluster uses its stored mode, {stored}"
+        policy = f"-default-policy={'allow' if own.default_allow else 'deny'}"
+        change = run("acl enable", policy) if own.enabled else run("acl disable")
+        correct = outside(f"correct the acl block in the file of {self._log.leadership.node}, and reload that server")
+        return (Fault("ACLModeDiffers", reason, correct.otherwise(change, "only if the file is right")),)
 
     async def run(self) -> None:
         """Run until cancelled."""
-        logged: tuple[tuple[str, str], ...] = ()
+        logged: tuple[Fault, ...] = ()
         while True:
             seen = relevant(self._log.state, self._log.leadership)
             first_cluster_id, _, mode = seen
             if first_cluster_id is not None and mode is None and self._settings().enabled:
                 await self._offer()
             await self._keep_secret()
-            if (problems := self.problems) != logged:
-                logged = problems
-                for _, reason in problems:
-                    _log.warning(reason)
+            if (faults := self.faults) != logged:
+                logged = faults
+                for fault in faults:
+                    _log.warning(fault.text)
             await wait_at_most(self._clock, RETRY_AFTER, self._log.changed(relevant, seen))
 
     async def _offer(self) -> None:

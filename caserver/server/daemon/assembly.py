@@ -6,7 +6,7 @@ The agent passes the disk, the sockets and the clock of the machine. The simulat
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -14,7 +14,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, Workers
-from caserver.common.problems import Problem
+from caserver.health.codes import is_in_ready
+from caserver.health.faults import Fault
 from caserver.pki.post_quantum.library import TLSLibrary, own_library
 from caserver.server.acl.gate import Gate, TokenHasher
 from caserver.server.acl.permissions import Caller
@@ -31,7 +32,7 @@ from caserver.server.authority.access.acl_writes import ACLWrites
 from caserver.server.authority.access.hosts import Hosts
 from caserver.server.authority.access.jwt_check import JWTCheck
 from caserver.server.authority.access.key_sets import KeySets
-from caserver.server.authority.access.limits import size_problems
+from caserver.server.authority.access.limits import size_faults
 from caserver.server.authority.access.logins import Logins
 from caserver.server.authority.access.tokens import ResetFile, Tokens
 from caserver.server.authority.authority import Authority
@@ -50,7 +51,7 @@ from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
-from caserver.server.daemon.health import Health, Validity, trust_problems
+from caserver.server.daemon.health import Health, Validity, trust_faults
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.keys.https_ca import HttpsCA
@@ -58,7 +59,7 @@ from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.node.conditions import Conditions, OwnTrial
+from caserver.server.node.conditions import Conditions
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -70,6 +71,7 @@ from caserver.server.node.survey import Surveyor
 from caserver.server.node.to_leader import Hop, LeaderClient
 from caserver.server.operations.ca import Expiry, LeavesSigned
 from caserver.server.operations.cluster import BackupsRead, ReadBackups
+from caserver.server.operations.former_health import as_pairs
 from caserver.server.operations.jwts import JWTSigned
 from caserver.server.operations.request import Answer, Request
 from caserver.server.providers.ports import Providers
@@ -109,8 +111,8 @@ def assemble(
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
     https_fault: Callable[[], str] = str,
-    secret_problems: Callable[[], tuple[Problem, ...]] = tuple,
-    secret_trial: OwnTrial | None = None,
+    secret_faults: Callable[[], Sequence[Fault]] = tuple,
+    try_secret: Callable[[], Awaitable[None]] | None = None,
     key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
@@ -125,7 +127,7 @@ def assemble(
 
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
-    ``https_fault`` why its files are not in force, ``secret_problems`` those of a sealed secret. ``download`` reaches the
+    ``https_fault`` why its files are not in force, ``secret_faults`` those of a sealed secret. ``download`` reaches the
     endpoints of partners.
     """
     config, omissions = settings(), Omissions()
@@ -134,16 +136,23 @@ def assemble(
         log_refusal(refusal, count)
         audit.refused(refusal, count)
 
-    def problems() -> tuple[Problem, ...]:
-        https = [("HTTPSFilesRejected", fault)] if (fault := https_fault()) else []
-        stored = (
-            *schedule.problems(),
-            *size_problems(log.state.acl),
-            *omissions.problems(log.state),
-            *secret_problems(),
-            *([("HoldersNotStored", receipts.storage_fault)] if receipts.storage_fault else []),
+    def of_state() -> tuple[Fault, ...]:
+        state = log.state
+        return (*trust_faults(state), *authority.certificate_faults, *size_faults(state.acl), *omissions.faults(state))
+
+    def of_parts(*, named: bool) -> tuple[Fault, ...]:
+        """Only operators may read ``named`` faults."""
+        return (
+            *authority.faults,
+            *reach.faults,
+            *audit.faults,
+            *schedule.faults(),
+            *secret_faults(),
+            *([Fault("HoldersNotStored", receipts.storage_fault)] if receipts.storage_fault else []),
+            *([Fault("HTTPSFilesRejected", reason)] if (reason := https_fault()) else []),
+            *upkeep.faults,
+            *authority.faults_of_others(named=named),
         )
-        return (*trust_problems(log.state), *authority.degraded, *reach.problems, *audit.degraded, *stored, *https)
 
     certificates = partial(_https_expiries, settings, certificate)
 
@@ -233,8 +242,9 @@ def assemble(
         key_sets=key_sets,
         leader=lambda: leader,
         settings=settings,
-        secret_trial=secret_trial,
-        membership=lambda: health.membership_faults(),  # noqa: PLW0108 - it is built below
+        try_secret=try_secret,
+        of_server=lambda: (*health.own_faults(), *of_parts(named=True)),
+        of_state=of_state,
         clock=clock,
     )
     tally = Tally(lambda: node)
@@ -242,10 +252,10 @@ def assemble(
         log,
         raft=raft,
         clock=clock,
-        problems=lambda: (*problems(), *authority.problems_of_others(named=True), *conditions.failures()),
+        of_ca=lambda: conditions.for_older((*of_parts(named=True), *of_state())),
         certificates=certificates,
         record=audit.changed_by_caller,
-        degraded=lambda: [*(found.problem for found in health.readiness().degraded), *conditions.failures()],
+        of_server=lambda: conditions.for_older(health.public_faults()),
         seals_secret=lambda: settings().sealing is not None,
     )
     dispatcher = Dispatcher(
@@ -255,7 +265,7 @@ def assemble(
             **cluster_servers.handlers,
             **recent.handlers,
             **receipts.handlers,
-            ReadBackups: partial(_report_backups, schedule, secret_problems),
+            ReadBackups: partial(_report_backups, schedule, secret_faults),
             **reach.handlers,
             **libraries.handlers,
             **conditions.handlers,
@@ -326,7 +336,7 @@ def assemble(
         clock=clock,
         keys=KeyIDs(keyring),
         certificate=certificate,
-        problems=lambda: (*problems(), *upkeep.problems, *authority.problems_of_others(named=False)),
+        faults=lambda: (*of_parts(named=False), *of_state()),
         expiries=expiries,
         misunderstanding=lambda: leader.misunderstanding,
         needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
@@ -399,6 +409,7 @@ def assemble(
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,
         "leader watch": health.watch_leader,
+        "quorum watch": health.watch_quorum,
         "list watch": health.watch_list,
         "expiry watch": health.watch_expiry,
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
@@ -420,11 +431,13 @@ def _https_expiries(
 
 
 async def _report_backups(
-    schedule: BackupSchedule, others: Callable[[], tuple[Problem, ...]], caller: Caller, request: ReadBackups
+    schedule: BackupSchedule, others: Callable[[], Sequence[Fault]], caller: Caller, request: ReadBackups
 ) -> BackupsRead:
     """Add the ``others`` to the problems: below cluster level 4, `doctor` learns of a follower's problems only here."""
     report = await schedule.read(caller, request)
-    return replace(report, problems=(*report.problems, *others()))
+    return replace(
+        report, problems=(*report.problems, *as_pairs(fault for fault in others() if is_in_ready(fault.code)))
+    )
 
 
 async def _backups_of(server: str, log: Log, schedule: BackupSchedule, leader: LeaderClient) -> BackupsRead:

@@ -17,15 +17,16 @@ import structlog
 from caserver.common.awaiting import first
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, Workers
-from caserver.common.problems import Problem
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
+from caserver.health.faults import Fault
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.trail import Trail
 from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.backup_files import Backup, BackupFiles, ca_name, essentials
 from caserver.server.operations.cluster import BackupsRead, NewestBackup, ReadBackups
+from caserver.server.operations.former_health import as_pairs
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.views.decisions import access_sum, decisions
@@ -87,22 +88,22 @@ class BackupSchedule:
         """Return the seconds since the last good backup; None if none is known."""
         return None if self._last is None else self._age(self._last, self._last_at)
 
-    def problems(self) -> tuple[Problem, ...]:
-        """Return code and reason of each problem. Reasons name the server, because the others show them, too."""
-        found, last, server = list[Problem](), self._last, self._log.leadership.node
+    def faults(self) -> tuple[Fault, ...]:
+        """Return the faults. Their reasons name the server, because the others show them, too."""
+        found, last, server = list[Fault](), self._last, self._log.leadership.node
         if self._fault:
             since = f"its last good one is from {format_time(last.at)}" if last else "it knows no good one"
-            found.append(("BackupOverdue", f"{server} cannot write a backup, and {since}: {self._fault}"))
+            found.append(Fault("BackupOverdue", f"{server} cannot write a backup, and {since}: {self._fault}"))
         if last is not None and last.fullness >= LARGE:
             reason = f"the backup of {server} has {last.fullness:.0%} of the size that a restore accepts"
-            found.append(("BackupNearLimit", reason))
+            found.append(Fault("BackupNearLimit", reason))
         return tuple(found)
 
     def report(self) -> BackupsRead:
         """Return the problems, and the keys that the newest backup needs."""
         if self._settings.dir is None:
-            return BackupsRead(self.problems())
-        return BackupsRead(self.problems(), self._last.needs if self._last else NewestBackup())
+            return BackupsRead(as_pairs(self.faults()))
+        return BackupsRead(as_pairs(self.faults()), self._last.needs if self._last else NewestBackup())
 
     async def run(self) -> None:
         """Write backups until cancelled. Another directory starts afresh, also if the former one hangs."""
@@ -118,7 +119,7 @@ class BackupSchedule:
 
     async def read(self, _caller: Caller, _request: ReadBackups) -> BackupsRead:
         """Answer another server, with only the members that the cluster level has."""
-        return self.report() if self._log.state.level >= INHERITANCE_LEVEL else BackupsRead(self.problems())
+        return self.report() if self._log.state.level >= INHERITANCE_LEVEL else BackupsRead(as_pairs(self.faults()))
 
     async def _keep(self, directory: Path) -> None:
         while True:

@@ -47,7 +47,6 @@ from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.keys.raft_keys import RaftKeys, StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
-from caserver.server.node.conditions import OwnTrial
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage.data_dir import REMOVED, Removed
@@ -198,10 +197,8 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
-            secret_problems=self._sealed.problems,
-            secret_trial=OwnTrial(
-                partial(self._sealed.try_now, lambda: self._settings.config), self._sealed.trial_faults
-            ),
+            secret_faults=self._sealed.faults,
+            try_secret=partial(self._sealed.try_now, lambda: self._settings.config),
             key_history=lambda: secrets.history,
             trail=trail,
             backup_disk=DetachedWorkers(),

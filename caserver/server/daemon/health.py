@@ -10,15 +10,18 @@ from datetime import datetime
 
 import structlog
 
+from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.common.problems import Detailed, Problem, details_of
 from caserver.common.text.times import format_time
-from caserver.health.codes import ELECTION_GRACE
-from caserver.health.facts import Fault
+from caserver.health.codes import is_in_ready, usual_remedy
+from caserver.health.faults import Fault
+from caserver.health.quorum import Member, no_leader
+from caserver.health.ready_codes import ELECTION_GRACE
+from caserver.remedies import outside, run
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.servers import Degradation, Readiness
 from caserver.server.authority.upkeep.forecast import in_order, notice
-from caserver.server.internode.addresses import add_peer_command
+from caserver.server.internode.addresses import add_peer
 from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
@@ -49,14 +52,14 @@ class Health:
         clock: Clock,
         keys: KeyIDs,
         certificate: Callable[[], Validity | None],
-        problems: Callable[[], Sequence[Problem]],
+        faults: Callable[[], Sequence[Fault]],
         expiries: Callable[[], Sequence[Expiry]],
         misunderstanding: Callable[[], str] = str,
         needs_https: Callable[[], bool] = bool,
     ) -> None:
         """``certificate`` returns the validity of the certificate of the HTTPS listeners.
 
-        ``problems`` returns what the other parts of the server report, ``expiries`` what expires.
+        ``faults`` returns what the other parts of the server tell everybody, ``expiries`` what expires.
         ``misunderstanding`` returns why requests to the leader are unreadable, if they are. ``needs_https`` returns whether
         other machines get leaves only over HTTPS.
         """
@@ -65,7 +68,7 @@ class Health:
         self._clock = clock
         self._keys = keys
         self._certificate = certificate
-        self._problems = problems
+        self._faults = faults
         self._expiries = expiries
         self._misunderstanding = misunderstanding
         self._needs_https = needs_https
@@ -82,13 +85,25 @@ class Health:
                 self._leaderless_since = self._clock.monotonic()
             leader = await self._log.changed(leader_of, leader)
 
+    async def watch_quorum(self) -> None:
+        """Say what the cluster needs while it has no leader, once for each cause; until cancelled."""
+        while True:
+            await self._log.changed(_is_led, seen=True)
+            logged = None
+            while self._log.leadership.leader is None:
+                await wait_at_most(self._clock, LEADERLESS_MAX, self._log.changed(_is_led, seen=False))
+                fault = _no_leader(self._log.leadership)
+                if self._log.leadership.leader is None and fault.remedy and fault != logged:
+                    _log.warning("the cluster has no leader", reason=fault.reason, remedy=str(fault.remedy))
+                logged = fault
+
     async def watch_list(self) -> None:
         """Warn once each time that this server is not listed; until cancelled."""
         while True:
             await self._log.changed(_is_listed, seen=True)
             await self._clock.sleep(UNLISTED_FOR)
             if not self._log.leadership.is_listed:
-                _log.warning("this server is not ready", reason=_unlisted(self._log.leadership)[1])
+                _log.warning("this server is not ready", reason=_unlisted(self._log.leadership).text)
             await self._log.changed(_is_listed, seen=False)
 
     def expiring(self) -> tuple[Expiry, ...]:
@@ -115,103 +130,131 @@ class Health:
             await self._clock.sleep(EXPIRY_CHECK)
 
     def readiness(self) -> Readiness:
-        """Whether this server can serve now, and its problems, the worst first."""
-        leadership, misunderstanding = self._log.leadership, self._misunderstanding()
-        ready = leadership.is_listed and not (leadership.excluded or misunderstanding)
-        conflicts = sorted(each.conflict for name, each in leadership.releases.items() if name in leadership.peers)
-        found = [("IncompatibleRelease", reason) for reason in (misunderstanding, *conflicts) if reason]
-        silent_for = self._raft.silent_for
-        if silent_for > STALLED_AFTER:
-            ready = False
-            found.append(("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs"))
-        if missing := keys_in_state(self._log.state).difference(self._keys.key_ids):
-            ready = False
-            keys = ", ".join(sorted(missing))
-            found.append(("KeyNotHeld", f"secrets are sealed with key {keys}, which cluster_secret does not list here"))
-        if self._leaderless_since is not None:
-            ready = ready and self._clock.monotonic() - self._leaderless_since < LEADERLESS_MAX
-            found.append(("NoLeader", "no leader is known"))
-        found += self._of_membership()
-        found += self._problems()
-        if (validity := self._certificate()) is not None:
-            found += certificate_problems(validity, self._clock.now())
-            ready = ready and ("CertificateInvalid" not in dict(found) or not self._needs_https())
+        """Whether this server can serve now, and its faults, the worst first."""
+        faults = [fault for fault in self.public_faults() if is_in_ready(fault.code)]
         now = epoch_seconds(self._clock)
         expiring = tuple(documents.Expiry.of(each, now) for each in self.expiring())
-        return Readiness(ready, tuple(Degradation(*problem, *details_of(problem)) for problem in found), expiring)
+        return Readiness(self._can_serve(faults), tuple(map(Degradation.of, faults)), expiring)
 
-    def membership_faults(self) -> list[Fault]:
-        """Return the problems of ``readiness`` that each start or election causes for a moment, with their ages."""
-        since = {"NotAVoter": self._started_at}
-        if self._leaderless_since is not None:
-            since["NoLeader"] = max(self._started_at, self._leaderless_since)
-        now = self._clock.monotonic()
-        problems = (problem for problem in self.readiness().degraded if problem.code in since)
-        return [Fault(problem.code, problem.reason, now - since[problem.code]) for problem in problems]
+    def public_faults(self) -> list[Fault]:
+        """Return all faults that a client without a token may read."""
+        return [*self.own_faults(), *self._of_listed_servers(), *self._faults()]
 
-    def _of_membership(self) -> list[Problem]:
+    def own_faults(self) -> list[Fault]:
+        """Return the faults of this server's release, log, membership and HTTPS certificate."""
         leadership = self._log.leadership
+        conflicts = sorted(each.conflict for name, each in leadership.releases.items() if name in leadership.peers)
+        found = [Fault("IncompatibleRelease", reason) for reason in (self._misunderstanding(), *conflicts) if reason]
+        if (silent_for := self._raft.silent_for) > STALLED_AFTER:
+            found.append(
+                Fault("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs")
+            )
+        if missing := keys_in_state(self._log.state).difference(self._keys.key_ids):
+            keys = ", ".join(sorted(missing))
+            found.append(
+                Fault("KeyNotHeld", f"secrets are sealed with key {keys}, which cluster_secret does not list here")
+            )
+        if self._leaderless_since is not None:
+            lasted = self._clock.monotonic() - max(self._started_at, self._leaderless_since)
+            found.append(_no_leader(leadership)._replace(lasted=lasted))
         if leadership.obstacle is not None:
-            return [("NotFounded", leadership.obstacle)]
-        if not leadership.is_listed:
-            return [_unlisted(leadership)]
+            found.append(leadership.obstacle)
+        elif not leadership.is_listed:
+            found.append(_unlisted(leadership))
+        if (validity := self._certificate()) is not None:
+            found += certificate_faults(validity, self._clock.now())
+        return found
+
+    def _can_serve(self, faults: Sequence[Fault]) -> bool:
+        leadership, codes = self._log.leadership, {fault.code for fault in faults}
+        if not leadership.is_listed or leadership.excluded or self._misunderstanding():
+            return False
+        if codes & {"LogStalled", "KeyNotHeld"} or ("CertificateInvalid" in codes and self._needs_https()):
+            return False
+        return self._leaderless_since is None or self._clock.monotonic() - self._leaderless_since < LEADERLESS_MAX
+
+    def _of_listed_servers(self) -> list[Fault]:
+        """Return the faults that the verdict reads from the list of servers."""
+        leadership = self._log.leadership
+        if leadership.obstacle is not None or not leadership.is_listed:
+            return []
         if leadership.is_leader:  # a follower does not judge the others
-            silent = (name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER)
-            faults = dict.fromkeys(silent, "does not answer the leader and may hang: restart it")
+            reasons = dict.fromkeys(_silent(leadership), "does not answer the leader and may hang")
             down = (name for name, connected in leadership.peers.items() if not connected)
-            faults |= dict.fromkeys(down, "is not connected to the leader: start it")
+            reasons |= dict.fromkeys(down, "is not connected to the leader")
             return [
-                ("ServerUnreachable", f"{name} {fault}, or look for the reason in its log")
-                for name, fault in sorted(faults.items())
+                Fault("ServerUnreachable", f"{name} {reason}", usual_remedy("ServerUnreachable", name))
+                for name, reason in sorted(reasons.items())
             ]
         if leadership.is_voter:
             return []
-        reason = "this server has no vote until it has caught up with a leader; do not stop another server until then"
-        return [("NotAVoter", reason)]
+        remedy = (
+            outside("do not stop another server until then") if leadership.leader else _no_leader(leadership).remedy
+        )
+        return [Fault("NotAVoter", "this server has no vote until it has caught up with a leader", remedy)]
 
 
 def _is_listed(_: CAState, leadership: Leadership) -> bool:
     return leadership.is_listed
 
 
-def _unlisted(leadership: Leadership) -> Problem:
+def _is_led(_: CAState, leadership: Leadership) -> bool:
+    return leadership.leader is not None
+
+
+def _silent(leadership: Leadership) -> set[str]:
+    return {name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER}
+
+
+def _no_leader(leadership: Leadership) -> Fault:
+    """A server that is not listed, or waits for a first election, has another fault with the remedy."""
+    if leadership.obstacle is not None or not leadership.is_listed:
+        return Fault("NoLeader", "no leader is known")
+    silent = _silent(leadership)
+    peers = (
+        Member(name, is_connected and name not in silent, name in leadership.learners)
+        for name, is_connected in leadership.peers.items()
+    )
+    return no_leader(sorted([Member(leadership.node, is_connected=True, lacks_vote=not leadership.is_voter), *peers]))
+
+
+def _unlisted(leadership: Leadership) -> Fault:
     if leadership.is_removed:
-        return "NotListed", "this server was removed from the list of servers, and stops"
-    command = add_peer_command(leadership.node, leadership.addresses.get(leadership.node, "HOST:PORT"))
-    reason = f"this server is not on the list of servers, so it has no vote; run: {command}"
-    return Detailed.of("NotListed", reason, command=command)
+        return Fault("NotListed", "this server was removed from the list of servers, and stops")
+    address = leadership.addresses.get(leadership.node)
+    remedy = add_peer(leadership.node, address) if address else None
+    return Fault("NotListed", "this server is not on the list of servers, so it has no vote", remedy)
 
 
-def trust_problems(state: CAState) -> list[Problem]:
+def trust_faults(state: CAState) -> list[Fault]:
     """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
     found = [_unfinished(state)] if is_unfinished(state) else []
-    return found + [_distrusted(root.id) for root in state.roots if root.distrusted_at is not None]
+    reason = "proxies still trust a root whose key is compromised"
+    distrusted = (root.id for root in state.roots if root.distrusted_at is not None)
+    return found + [Fault("RootDistrusted", reason, run("roots withdraw", root_id), root_id) for root_id in distrusted]
 
 
-def _distrusted(root_id: str) -> Problem:
-    command = f"caserver roots withdraw {root_id}"
-    reason = f"proxies still trust a root whose key is compromised; run: {command}"
-    return Detailed.of("RootDistrusted", reason, subject=root_id, command=command)
-
-
-def _unfinished(state: CAState) -> Problem:
+def _unfinished(state: CAState) -> Fault:
     danger = "services still accept stolen leaves"
     course = course_of(state)
     if course and not course.is_held:
-        return "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
-    command = "caserver revoke -continue"
-    hold = "the revocation is on hold; " if course else ""
-    return Detailed.of("RevocationUnfinished", f"{danger}; {hold}run: {command}", command=command)
+        return Fault(
+            "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
+        )
+    hold = "; the revocation is on hold" if course else ""
+    return Fault("RevocationUnfinished", danger + hold, run("revoke -continue"))
 
 
-def certificate_problems(validity: Validity, now: datetime) -> list[Problem]:
+def certificate_faults(validity: Validity, now: datetime) -> list[Fault]:
     """Report an HTTPS certificate that is not valid now, or is in the last tenth of its lifetime."""
     begin, end = validity
-    remedy = "replace cert_file and key_file; with tls.auto, the log has the reason"
+    remedy = outside("replace cert_file and key_file; with tls.auto, the log has the reason")
     if begin <= now < end - (end - begin) / 10:
         return []
     if begin <= now < end:
-        return [("CertificateExpires", f"the certificate of HTTPS expires at {format_time(end)}: {remedy}")]
+        return [Fault("CertificateExpires", f"the certificate of HTTPS expires at {format_time(end)}", remedy)]
     fault = f"is not valid before {format_time(begin)}" if now < begin else f"expired at {format_time(end)}"
-    reason = f"the certificate of HTTPS {fault}: {remedy}"
-    return [("CertificateInvalid", reason), ("CertificateExpires", reason)]
+    return [
+        Fault(code, f"the certificate of HTTPS {fault}", remedy)
+        for code in ("CertificateInvalid", "CertificateExpires")
+    ]

@@ -23,8 +23,9 @@ from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
 from caserver.common.text.fields import FaultyConfig, Secret
 from caserver.errors import InvalidConfig
-from caserver.health.codes import GRACE
-from caserver.health.facts import Fault
+from caserver.health.faults import Fault
+from caserver.health.ready_codes import GRACE
+from caserver.remedies import outside
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.seal_settings import concerns_secret
 from caserver.server.daemon.own_secret import SECRET_FILE
@@ -74,27 +75,28 @@ class SealedSecret:
         self._next_trial_at = -inf
         self._pending_since = -inf  # when a trial has found the present fault
 
-    def problems(self) -> tuple[tuple[str, str], ...]:
-        """Return code and reason of each problem. Clients without a token see them, so they lack the command's output."""
-        found = []
-        if self._fault and self._pending_for() >= GRACE:
-            found.append(("SecretNotOpened", self._reason()))
-        elif self._untried:
-            found.append(
-                ("SecretNotOpened", f"{self._node} has not tried the secret of its next start: {self._untried}")
-            )
-        if self._is_plain:
-            found.append(("SecretNotSealed", f"{self._node} has commands to seal its secret, but stores a plain one"))
-        return tuple(found)
+    def faults(self) -> list[Fault]:
+        """Return the faults. Clients without a token see them, so they lack the command's output.
 
-    def trial_faults(self) -> list[Fault]:
-        """Return the fault of a recent trial, which a failover of the key service can cause. ``problems`` has it if it lasts."""
-        if self._fault and self._pending_for() < GRACE:
-            return [Fault("SecretTrialFails", self._reason(), self._pending_for())]
+        A failover of the key service can make one trial fail, so only a fault that lasts gets the code of ``ready``.
+        """
+        found = []
         waited = self._clock.monotonic() - self._tried_at
-        if self._trial is not None and not self._trial.done() and waited >= _TRIAL_WAIT:
-            return [Fault("SecretTrialFails", f"{self._node} waits for the command that opens its secret", waited)]
-        return []
+        if self._fault and self._pending_for() < GRACE:
+            found.append(Fault("SecretTrialFails", self._reason(), lasted=self._pending_for()))
+        elif self._trial is not None and not self._trial.done() and waited >= _TRIAL_WAIT:
+            reason = f"{self._node} waits for the command that opens its secret"
+            found.append(Fault("SecretTrialFails", reason, lasted=waited))
+        if self._fault and self._pending_for() >= GRACE:
+            found.append(Fault("SecretNotOpened", self._reason()))
+        elif self._untried:
+            reason = f"{self._node} has not tried the secret of its next start: {self._untried}"
+            found.append(Fault("SecretNotOpened", reason, outside(f"on {self._node}, run `systemctl reload caserver`")))
+        if self._is_plain:
+            found.append(
+                Fault("SecretNotSealed", f"{self._node} has commands to seal its secret, but stores a plain one")
+            )
+        return found
 
     async def try_now(self, current: Callable[[], AgentConfig]) -> None:
         """Check the next start now, because an operator may restart this server. Callers share one check."""
@@ -154,7 +156,10 @@ class SealedSecret:
                         raise InvalidConfig(f"cluster_secret: {exc}") from exc
                     doubt = f"its next start could not open the secret: {exc}"
                     return replace(fresh, cluster_secrets=current.cluster_secrets), doubt
-                doubt = self._untried and f"it has not tried the secret of its next start: {self._untried}"
+                doubt = (
+                    self._untried
+                    and f"it has not tried the secret of its next start: {self._untried}; run `systemctl reload caserver`"
+                )
                 return replace(fresh, cluster_secrets=secrets), doubt
             finally:
                 self._pending_since = -inf
@@ -252,7 +257,7 @@ class SealedSecret:
         stamps = await self._threads.run(lambda: (_stamp(original), _stamp(copy)))
         if stamps[1:] != self._stamps[1:]:
             self._stamps = stamps
-        self._untried = f"{original} has changed; run `systemctl reload caserver`" * (stamps != self._stamps)
+        self._untried = f"{original} has changed" * (stamps != self._stamps)
 
     async def _run(self, commands: Callable[[Callable[[], bool]], _T]) -> _T:
         cancelled = asyncio.Event()

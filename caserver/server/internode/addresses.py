@@ -6,11 +6,11 @@ are tried in this order until one answers. The certificate proves the name.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from caserver.common.net.host_port import host_port
+from caserver.remedies import Remedy, run
 
 
 class ServerAddress(NamedTuple):
@@ -24,9 +24,9 @@ class ServerAddress(NamedTuple):
         return host_port(self.host, self.port)
 
 
-def add_peer_command(name: str, address: ServerAddress | str) -> str:
+def add_peer(name: str, address: ServerAddress | str) -> Remedy:
     """Return the command that makes a running server a voter."""
-    return f"caserver cluster add {name} -address={shlex.quote(str(address))}"
+    return run("cluster add", name, f"-address={address}")
 
 
 class AddressBook:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError
-from caserver.health.facts import Fault
+from caserver.health.faults import Fault
 from caserver.server.acl.permissions import Caller
 from caserver.server.node.to_leader import LeaderClient, route
 from caserver.server.operations.ca import DROP_AFTER
@@ -55,7 +55,7 @@ class LeaderTrial:
         if trial.asking.done() or route(self._log.state, self._log.leadership) != present:
             return ()
         reason = f"{leadership.node} gets no answer from the leader {leader}"
-        return (Fault("LeaderUnreachable", reason, self._clock.monotonic() - trial.since),)
+        return (Fault("LeaderUnreachable", reason, lasted=self._clock.monotonic() - trial.since),)
 
     async def _ask(self, leader: str, tried: object) -> None:
         """Repeat the request until it succeeds. So the age of a fault is exact, however seldom somebody looks."""

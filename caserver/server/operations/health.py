@@ -6,6 +6,7 @@ import msgspec
 
 from caserver.common.problems import Details
 from caserver.health.facts import Condition
+from caserver.server.operations import former_health
 from caserver.server.operations.request import (
     PEER_TIMEOUT,
     READ_TIMEOUT,
@@ -33,7 +34,9 @@ class ReadProblems(Request[ProblemsRead], frozen=True):
 class ConditionRead(Answer, frozen=True):
     """One server by its own account."""
 
-    condition: Condition
+    condition: former_health.Condition
+    # Only for a server of release 0.6.0 or later. Nothing is stored, so it needs no cluster level.
+    complete: Condition | msgspec.UnsetType = msgspec.UNSET
 
 
 @operation(None, STEP_TIMEOUT, writes=Writes.NOTHING, anywhere=True, level=5)

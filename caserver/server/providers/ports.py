@@ -15,6 +15,7 @@ from msgspec import Struct, field
 from caserver.common.key_types import PrivateKey
 from caserver.common.notes import Note
 from caserver.errors import CaserverError, ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.pki.certificates import LeafTemplate
 from caserver.server.ca_settings.configuration import CAConfiguration, ConfigFormat
 from caserver.server.keys.private_keys import SignOnlyKey
@@ -22,7 +23,6 @@ from caserver.server.state.stored.model import CARoot, KeyName, RootID
 from caserver.server.state.views.lineage import Lineage
 
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
-Problem = tuple[str, str]  # code and reason, for operators
 
 TRIAL_INTERVAL = 240.0  # seconds; with 30 s of failed trials, an idle cluster has a fault within five minutes
 
@@ -69,20 +69,20 @@ class Health(Struct, frozen=True):
     """State of the provider in use."""
 
     check_again_in: float  # seconds
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[Fault, ...] = ()
     token_expires_at: float | None = None  # epoch seconds; None without a token, or if it never expires
     issuer_missing: bool = False  # the issuer of leaves was deleted; a new intermediate is necessary
     token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
     token_file: str = ""  # from which the leader reads the token
-    warnings: tuple[Problem, ...] = ()  # unlike ``problems``, they do not make the server degraded
+    warnings: tuple[Fault, ...] = ()  # unlike ``problems``, they do not make the server degraded
 
 
 class TrialResult(Struct, frozen=True):
     """Result of a trial that shows whether this server can sign."""
 
-    failure: str = ""  # cause and remedy
+    failure: Exception | str = ""  # an error can have a remedy
     unchecked: str = ""  # why no trial was possible
-    warnings: tuple[Problem, ...] = ()  # about the credentials of this server
+    warnings: tuple[Fault, ...] = ()  # about the credentials of this server
     try_again_in: float = TRIAL_INTERVAL  # seconds, unless the trial has failed
 
 

@@ -464,6 +464,7 @@ class Engine:
             clock_outvoted=nearer,
             majority_clock=members.majority_clock(),
             peers={peer: view.linked for peer, view in listed.items()},
+            learners=frozenset(peer for peer, view in listed.items() if view.linked and view.stage is Stage.LEARNER),
             addresses={name: address for name, address in addresses.items() if address is not None},
             list_index=members.configuration.index,
             silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in listed.items()},

@@ -2,40 +2,59 @@
 
 from __future__ import annotations
 
+from caserver.health.faults import Fault
+from caserver.remedies import Remedy, outside, runbook
 from caserver.server.raft.entries import FIRST_INDEX
 from caserver.server.raft.members import WITH_VOTE, WITHOUT_ENTRIES, Members
 from caserver.server.raft.messages import Stage
 
 _NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
-_NOT_RESUMED = (
-    "after -restore, an import or a migration, the first election waits for every listed server; missing: {}. "
-    "With -restore, give each the same file and ca_config; if the `peer` blocks are wrong, move the data directories "
-    "away and use `caserver init -restore`. Otherwise, if the data of a server "
-    "is lost, stop all, run `caserver recover export` on the others, and `caserver recover import` on all"
+_NOT_RESUMED = "after -restore, an import or a migration, the first election waits for every listed server; missing: "
+_NEW_CA = outside("remove -rejoin and join_existing, and empty the data directory of this server")
+_NOTHING_TO_REJOIN = Fault(
+    "NotFounded",
+    "there is nothing to rejoin: no server of this cluster ever held an entry",
+    runbook("restore", to="start all servers from a backup").otherwise(_NEW_CA, "only if you want a new CA"),
 )
-_NOTHING_TO_REJOIN = (
-    "there is nothing to rejoin: no server of this cluster ever held an entry; "
-    "if its data is lost, start all with -restore; for a new CA, remove -rejoin and join_existing, and empty the data "
-    "directory of this server"
+_WRONG_PEERS = outside(
+    "move the data directories away, and prepare the servers with `caserver init` and its flag -restore"
 )
 
 
-def obstacle(members: Members) -> str | None:
+def obstacle(members: Members) -> Fault | None:
     """Return the reason with the remedy; None in a cluster that is not new."""
     if members.stage is Stage.LEARNER:
-        reason = _NOT_RESUMED.format("this server") if _has_import(members) else _NOTHING_TO_REJOIN
-        return reason if _nobody_has_entries(members) else None
+        if not _nobody_has_entries(members):
+            return None
+        return _not_resumed({"this server": ""}) if _has_import(members) else _NOTHING_TO_REJOIN
     needed = {Stage.EMPTY: WITHOUT_ENTRIES, Stage.FORMING: WITH_VOTE}.get(members.stage)
     if needed is None:
         return None
     views = {peer: members.peers[peer] for peer in members.others}
-    missing = [f"{peer} ({_shown(members, view.stage)})" for peer, view in views.items() if view.stage not in needed]
+    missing = {peer: _shown(members, view.stage) for peer, view in views.items() if view.stage not in needed}
     if not _has_import(members):
-        return _NOT_FORMED + ", ".join(missing) if missing else None
+        return Fault("NotFounded", _NOT_FORMED + _listed(missing), _start(missing)) if missing else None
     index, latest = max(((view.snapshot_index, peer) for peer, view in views.items()), default=(0, ""))
     if not missing and index > members.origin:
-        missing = [f"{latest} (it has the most recent state)"]
-    return _NOT_RESUMED.format(", ".join(missing)) if missing else None
+        missing = {latest: "it has the most recent state"}
+    return _not_resumed(missing) if missing else None
+
+
+def _start(missing: dict[str, str], how: str = "without -rejoin") -> Remedy:
+    return outside(f"start {', '.join(missing)} {how}, and check that the servers reach each other")
+
+
+def _not_resumed(missing: dict[str, str]) -> Fault:
+    remedy = (
+        _start(missing, "with the same backup or import and the same ca_config")
+        .otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong")
+        .otherwise(runbook("lost-majority"), "only if the data of a server is lost")
+    )
+    return Fault("NotFounded", _NOT_RESUMED + _listed(missing), remedy)
+
+
+def _listed(missing: dict[str, str]) -> str:
+    return ", ".join(f"{peer} ({why})" if why else peer for peer, why in missing.items())
 
 
 def _has_import(members: Members) -> bool:

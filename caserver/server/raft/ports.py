@@ -13,6 +13,7 @@ from typing import Annotated, Generic, Protocol, TypeVar
 
 import msgspec
 
+from caserver.health.faults import Fault
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 
@@ -146,12 +147,15 @@ class Leadership:
     # Seconds from the monotonic clock to the wall clock of the majority, while that contradicts this server's.
     majority_clock: float | None = field(default=None, compare=False)
     peers: Mapping[str, bool] = field(default_factory=dict, compare=False)  # the other listed servers -> connected
+    learners: frozenset[str] = field(
+        default=frozenset(), compare=False
+    )  # connected peers that say that they have no vote
     # Of this server, the listed ones and the connected ones, as far as they are known.
     addresses: Mapping[str, ServerAddress] = field(default_factory=dict, compare=False)
     list_index: int = 0  # of the entry with the list of servers; 0 if it has never changed
     silences: Mapping[str, float] = field(default_factory=dict, compare=False)  # name -> seconds since it was heard
     # Why a new cluster cannot elect its first leader, and the remedy.
-    obstacle: str | None = field(default=None, compare=False)
+    obstacle: Fault | None = field(default=None, compare=False)
     keys: Mapping[str, KeyReport] = field(default_factory=dict, compare=False)  # of this server and of connected peers
     releases: Mapping[str, Release] = field(
         default_factory=dict, compare=False

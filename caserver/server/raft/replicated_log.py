@@ -368,7 +368,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
             self._obstacle_due = self._clock.monotonic() + _OBSTACLE_EVERY
             obstacle = self.leadership.obstacle
             if obstacle is not None:
-                _log.warning("the new cluster has no leader yet", reason=obstacle)
+                _log.warning("the new cluster has no leader yet", reason=obstacle.text)
 
     # -- compaction
 

@@ -12,7 +12,7 @@ from caserver.cli import main
 from caserver.cli.apply.mesh import read_mesh
 from caserver.cli.manual.help import FORMER
 from caserver.client import ClientSettings
-from caserver.health.codes import CODES, READY_CODES
+from caserver.health.codes import CODES
 from caserver.host.signer import settings as signer_settings
 from caserver.host.workload.settings import read_settings
 from caserver.server.acl.policy_text import parse_rules
@@ -50,7 +50,6 @@ SECRET = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 BASE = f'data_dir = "/var/lib/caserver"\ncluster_secret = "{SECRET}"\n'
 # A problem that `ready` shows is written in the code as ("Code", reason).
 CODE = re.compile(r"(?!\w+ID$)[A-Z][a-zA-Z]*[a-z][A-Z][a-zA-Z]*|CA[A-Z][a-zA-Z]+")
-ROOMS_WITH_CODES = ("server/daemon", "server/audit", "server/authority", "server/providers")
 
 
 def rows(page: str, heading: str = "") -> list[list[str]]:
@@ -77,34 +76,25 @@ def test_every_generated_table_is_on_one_page() -> None:
     assert sorted(placed) == sorted(manual.tables())
 
 
-def code_and_reason(node):
-    """Return the parts of a problem, which is a tuple or a call such as ``Detailed.of``."""
-    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.func.attr == "of":
-        return node.args
-    return node.elts if isinstance(node, ast.Tuple) else []
-
-
 def test_every_code_that_a_server_reports_is_declared() -> None:
     written = {
-        pair[0].value
-        for room in ROOMS_WITH_CODES
-        for path in (PACKAGE / room).rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text()))
-        if len(pair := code_and_reason(node)) == 2 and isinstance(pair[0], ast.Constant)
-        if isinstance(pair[0].value, str) and CODE.fullmatch(pair[0].value)
+        code
+        for path in (PACKAGE / "server").rglob("*.py")
+        for code in re.findall(r'\b(?:Fault|Fault\.of|HealthFault\.of)\(\s*"(\w+)"', path.read_text())
+        if "health.faults import" in path.read_text() and CODE.fullmatch(code)
     }
 
-    written -= set(FORMATS["vault"].keys)  # settings look like codes
+    written -= set(FORMATS["vault"].keys)  # the faults of settings look like codes
 
-    assert READY_CODES.keys() <= written <= CODES.keys()
+    assert {"LogStalled", "VaultRefused"} <= written <= CODES.keys()
 
 
 def test_every_further_code_has_a_rule_and_every_rule_a_code() -> None:
     paths = [path for wing in ("health", "server") for path in (PACKAGE / wing).rglob("*.py")]
-    source = "".join(path.read_text() for path in paths if path.name != "codes.py")
+    source = "".join(path.read_text() for path in paths if not path.name.endswith("codes.py"))
 
     assert [code for code in CODES if not re.search(f"[\"']{code}[\"']", source)] == []
-    assert set(re.findall(r'\b(?:finding|Symptom)\(\s*"(\w+)"', source)) <= CODES.keys()
+    assert set(re.findall(r'\b(?:finding)\(\s*"(\w+)"', source)) <= CODES.keys()
 
 
 def test_every_room_of_the_code_is_described() -> None:

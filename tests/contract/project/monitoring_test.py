@@ -10,8 +10,9 @@ import yaml
 
 from caserver.common.telemetry.metrics import METRICS
 from caserver.health.cluster import EXPIRY_CODES
-from caserver.health.codes import CODES, READY_CODES, alert_of, has_grace
+from caserver.health.codes import CODES, alert_of, has_grace
 from caserver.health.holders import URGENT
+from caserver.health.ready_codes import READY_CODES
 from tests.testkit.manual import section
 from tests.testkit.programs.prometheus import ALERT_RULES, ALERTS, MONITORING, PANELS, RULES
 

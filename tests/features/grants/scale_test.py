@@ -20,6 +20,7 @@ from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries, remaining
 from caserver.server.state.views.leaf_contents import grant_for, omitted_claims
 from tests.testkit.builders.states import NOW, applied, initialized
+from tests.testkit.judges.faults import texts
 from tests.testkit.seeds import seeded
 
 STATE = replace(applied(initialized(), RaiseLevel(NOW, 3)), roots=())  # its root is no real certificate
@@ -61,7 +62,7 @@ def test_set_replace_and_delete_read_no_name_of_another_service():
         )
         assert sharing_warnings(state, [replace(each, shared=True) for each in claims], "", NOW) == []
         state, _ = changed(state, "web", *claims)
-        assert (omissions.problems(state), changed_services(before.grants, state.grants)) == ([], {"web"})
+        assert (omissions.faults(state), changed_services(before.grants, state.grants)) == ([], {"web"})
         assert list(grant_for(state, "web", datacenter="dc1").dns_names) == names
         reads.append(Watched.reads)
 
@@ -90,7 +91,9 @@ def test_owners_and_omissions_agree_with_a_search_of_all_grants():
         assert isinstance(result, Applied) or (rivals and not shared)
         if random.random() < 0.3:
             count = len(omitted_claims(state))
-            assert [f"keep {count} of" in reason for _, reason in omissions.problems(state)] == [True] * bool(count)
+            assert [f"keep {count} of" in reason for reason in texts(omissions.faults(state)).values()] == [
+                True
+            ] * bool(count)
 
 
 @pytest.mark.parametrize("steps", [0, 3, 200])

@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.health.codes import GRACE
+from caserver.health.ready_codes import GRACE
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.node.survey import REFRESH, Surveyor
 from tests.features.health.site import site_of

@@ -3,7 +3,7 @@
 import pytest
 
 from caserver.common.environment import epoch_seconds
-from caserver.health.codes import GRACE
+from caserver.health.ready_codes import GRACE
 from caserver.pki.effect_report import REPEAT_AFTER
 from caserver.server.holders.findings import NAMED_MAX
 from caserver.server.holders.risks import MAY_TRUST_WITHDRAWN

@@ -4,8 +4,8 @@ from datetime import timedelta
 
 import pytest
 
-from caserver.common.environment import release
-from caserver.health.codes import GRACE
+from caserver.health.faults import Fault
+from caserver.health.ready_codes import GRACE
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import STEADY
 from caserver.server.internode.releases import Release
@@ -146,7 +146,7 @@ async def test_a_failed_renewal_is_pending_and_then_a_failure(node):
 async def test_a_pending_renewal_of_the_intermediate_does_not_excuse_that_of_a_token():
     async with site_of() as site:
         now = site.world.clock.now().timestamp()
-        site.vault.problems = (("VaultTokenExpiring", "cannot be renewed"),)
+        site.vault.problems = (Fault("VaultTokenExpiring", "cannot be renewed"),)
         site.vault.token_renews_at, site.vault.token_expires_at = now, now + timedelta(days=60).total_seconds()
         await fail_a_renewal(site)
 
@@ -164,15 +164,14 @@ async def test_a_follower_shows_the_failure_of_an_older_leader_which_tells_no_ag
         assert await severities_of(site, "CleanupOwed", "CleanupHeld") == ["failure"]
 
 
-@pytest.mark.parametrize(("asker", "codes"), [(RELEASED, []), (Release(release(), 5), ["CleanupOwed"])])
-async def test_a_follower_of_release_0_5_0_gets_no_fault_that_it_would_show_twice(asker, codes):
-    async with steady_site(releases={"n2": asker}) as site:
+async def test_a_follower_of_release_0_5_0_gets_no_fault_that_it_would_show_twice():
+    async with steady_site(releases={"n2": RELEASED}) as site:
         await fail_a_cleanup(site)
 
         request = ReadCondition(tries=False, names_methods=False)
         answer = await site.world.hop.servers["n1"].execute(Caller(source="n2"), request)
 
-        assert [fault.code for fault in answer.condition.faults] == codes
+        assert answer.condition.faults == ()
         assert "CleanupOwed" in (await get(site.world, "/v1/operator/autopilot/health")).text
 
 

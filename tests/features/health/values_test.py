@@ -28,7 +28,8 @@ async def test_a_follower_names_a_distrusted_root_and_the_command_that_withdraws
         _, printed = await site.run("status -format=json")
 
     step = json.loads("{" + printed.partition("{\n")[2])["Next"]
-    assert f"run `caserver roots withdraw {root}` with -dry-run" in step
+    assert step.index("-dry-run") < step.index("then")
+    assert f"caserver roots withdraw {root}" in step
 
 
 @pytest.mark.slow

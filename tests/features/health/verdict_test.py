@@ -15,7 +15,8 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.frame.waiting import local_time
 from caserver.errors import NotLeader, ProviderUnavailable
-from caserver.health.codes import ELECTION_GRACE, GRACE
+from caserver.health.faults import Fault
+from caserver.health.ready_codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
@@ -310,7 +311,8 @@ async def test_a_follower_that_cannot_ask_its_leader_fails():
 
         await site.while_time_passes(site.of_metric())  # a scrape does not wait for the result
 
-        assert (await site.while_time_passes(site.of_route()))["LeaderUnreachable"] == "failure"
+        worst = (await site.while_time_passes(site.checks()))["Findings"][0]
+        assert (worst["Code"], worst["Severity"]) == ("LeaderUnreachable", "failure")
         assert await site.while_time_passes(site.of_metric()) == {"LeaderUnreachable": "failure"}
 
 
@@ -529,8 +531,8 @@ async def test_a_slow_rotation_in_vault_is_one_warning(node, options):
         now = site.world.clock.now().timestamp()
         site.provider.health = Health(
             2.0,
-            problems=(("VaultRootChanged", "a new default"),),
-            warnings=(("VaultRotationUnfinished", "a new default"),),
+            problems=(Fault("VaultRootChanged", "a new default"),),
+            warnings=(Fault("VaultRotationUnfinished", "a new default"),),
             token_renews_at=now,
             token_expires_at=now + 3600,
         )
@@ -546,7 +548,7 @@ async def test_a_slow_rotation_in_vault_is_one_warning(node, options):
 async def test_a_token_that_cannot_be_renewed_expires_soon_only_in_its_last_week(days, code):
     async with site_of() as site:
         ends = site.world.clock.now() + timedelta(days=days)
-        site.provider.health = Health(2.0, (("VaultTokenExpiring", "cannot be renewed"),), ends.timestamp())
+        site.provider.health = Health(2.0, (Fault("VaultTokenExpiring", "cannot be renewed"),), ends.timestamp())
 
         assert await site.of_command("doctor") == {"VaultTokenExpiring": "failure", code: "failure"}
 
@@ -567,7 +569,7 @@ async def test_only_the_third_look_ends_a_grace_and_never_that_of_a_fault_with_a
 async def test_a_renewal_that_is_due_during_a_short_outage_is_pending():
     async with site_of() as site:
         now = site.world.clock.now().timestamp()
-        site.provider.health = Health(2.0, (("VaultUnavailable", "down"),), now + 3600, token_renews_at=now)
+        site.provider.health = Health(2.0, (Fault("VaultUnavailable", "down"),), now + 3600, token_renews_at=now)
         assert await site.of_command("doctor -wait=0s") == {"VaultUnavailable": "pending", "RenewalFails": "pending"}
 
         await site.world.clock.advance(GRACE)

@@ -6,6 +6,7 @@ import pytest
 from cryptography import x509
 
 from caserver.common.text import pem
+from caserver.common.text.fields import ROOT_ID_SHOWN
 from tests.testkit.api.acl_world import MASTER
 from tests.testkit.api.fleet_changes import restore, save
 from tests.testkit.api.holder_reports import add_file_partner, hidden_agent
@@ -89,8 +90,9 @@ async def test_the_chains_fail_while_a_holder_has_not_confirmed_the_new_root(fle
 
     (found,) = await chains(run)
 
+    former = next(root.id for root in fleet.state.roots if root != fleet.state.active_root)[:ROOT_ID_SHOWN]
     assert (found["Result"].endswith("reject new leaves"), found["IsWarning"]) == (True, False)
-    assert found["Remedy"].endswith("caserver roots withdraw ID") == (other != "unknown")
+    assert found["Remedy"].endswith(f"caserver roots withdraw {former}") == (other != "unknown")
 
 
 async def test_confirmations_hide_no_fault_of_the_new_chain(fleet, run, tmp_path):

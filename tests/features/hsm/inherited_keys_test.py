@@ -40,6 +40,7 @@ from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.assembled import assembled
 from tests.testkit.rigs.backup_schedule import files, newest, started
 from tests.testkit.rigs.hsm import Lab, server
@@ -93,7 +94,7 @@ async def test_a_copy_destroys_its_own_keys_and_lists_those_of_the_original(way)
             listed = await cleanups(copy)
             assert {each.left for each in listed} == {(f"key {label}",) for label in theirs}
             assert all("never removes it" in each.reason for each in listed)
-            assert copy.node.authority.degraded == ()
+            assert degraded(copy.node.authority) == {}
             assert any(step.startswith(f"Stop using the key {original.label} ") for step in plan.steps)
             assert any(f"leaves {original.label} in the device" in each for each in plan.warnings)
 

@@ -132,7 +132,7 @@ async def test_trials_sign_with_the_device_and_do_not_report_its_failure_again(t
         await three.clock.advance(5)
         for member in three.values():
             ability = await member.server.authority.try_signing()
-            assert (ability.symptoms, ability.unchecked, "KeyUnreachable" in member.codes) == ((), "", bool(names))
+            assert (ability.faults, ability.unchecked, "KeyUnreachable" in member.codes) == ((), "", bool(names))
 
 
 @pytest.mark.parametrize(("level", "kind"), [(3, "NotLeader"), (4, "DeviceBusy")])

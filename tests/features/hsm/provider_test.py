@@ -37,6 +37,7 @@ from tests.testkit.builders.formats import parse_initial, parse_update
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.doubles.token import MemoryModule, MemoryToken
+from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.rigs.hsm import Lab, server
@@ -160,7 +161,7 @@ async def test_a_cleanup_waits_for_the_device(lab):
     lab.module.problem = "unplugged"
 
     assert len(await lab.keys_after()) == 2
-    assert "unplugged" in dict(lab.node.authority.degraded)["CleanupOwed"]
+    assert "unplugged" in degraded(lab.node.authority)["CleanupOwed"]
     lab.module.problem = ""
     assert await lab.keys_after(700) == {lab.label}
 
@@ -175,7 +176,7 @@ async def test_a_token_that_is_busy_for_a_moment_delays_a_cleanup_by_seconds(lab
     assert len(await lab.keys_after(DESTROY_AFTER + 5)) == 2
     (pending,) = (await lab.node.execute(Caller(), ReadCleanups())).cleanups
     assert "database is locked" in pending.reason
-    assert "database is locked" in dict(lab.node.authority.degraded)["CleanupOwed"]
+    assert "database is locked" in degraded(lab.node.authority)["CleanupOwed"]
 
     lab.module.problem = ""
     assert await lab.keys_after(10) == {lab.label}

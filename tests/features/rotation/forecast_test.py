@@ -58,7 +58,7 @@ async def test_a_root_must_be_rotated_ten_days_before_it_expires(leader: str, qu
         "Events": [
             {
                 "Subject": f"Root {active.id[:11]}",
-                "Action": "Rotate the root: caserver rotate",
+                "Action": "To replace the root, run: caserver rotate",
                 "ActAt": "2036-11-10T11:55:00Z",
                 "ExpiresAt": "2036-11-20T11:55:00Z",
                 "Automatic": False,

@@ -17,12 +17,14 @@ from caserver.common.net.service_manager import notify
 from caserver.common.text.fields import Secret
 from caserver.common.workers import DetachedWorkers
 from caserver.errors import ReloadFailed
+from caserver.health.codes import is_in_ready
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.own_secret import known_keyring
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.key_service import DOWN, HANGS, KeyService
+from tests.testkit.judges.faults import texts
 from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.processes.cluster import Cluster, keygen, run_cli, wait_for
 
@@ -69,7 +71,11 @@ class Server:
 
     @property
     def codes(self):
-        return [code for code, _ in self.sealed.problems()]
+        return [code for code in texts(self.sealed.faults()) if is_in_ready(code)]
+
+    @property
+    def trial_faults(self):
+        return [fault for fault in self.sealed.faults() if not is_in_ready(fault.code)]
 
 
 @pytest.fixture
@@ -106,7 +112,7 @@ async def test_a_server_checks_rarely_whatever_its_wall_clock_does_and_notices_t
             await server.clock.advance(INTERVAL)
         assert server.codes == ["SecretNotOpened"]
         assert len(service.calls) - before < 10
-        assert not leaks(repr((lines, server.status, server.sealed.problems())), PLAIN)
+        assert not leaks(repr((lines, server.status, server.sealed.faults())), PLAIN)
 
         service.before("open", "")
         await server.clock.advance(120)
@@ -220,7 +226,7 @@ async def test_a_reload_does_not_hide_a_file_that_lacks_the_secret_in_use(server
 
         await server.sealed.at_reload(server.reloading.config)
 
-        assert "its settings lack key" in dict(server.sealed.problems())["SecretNotOpened"]
+        assert "its settings lack key" in texts(server.sealed.faults())["SecretNotOpened"]
 
 
 @pytest.mark.slow
@@ -261,7 +267,7 @@ async def test_a_server_with_a_copy_reports_a_changed_original_until_it_gets_tha
         await server.clock.advance(INTERVAL)
         found = await server.reloading.reload()  # by the API, which renews no copy
         assert f"{original} has changed" in found.kept[0].remedy
-        assert f"{original} has changed" in dict(server.sealed.problems())["SecretNotOpened"]
+        assert f"{original} has changed" in texts(server.sealed.faults())["SecretNotOpened"]
 
         server.file.write([PLAIN])
         shutil.copy(server.file.path, original)
@@ -340,10 +346,10 @@ async def test_a_trial_on_request_is_pending_until_later_checks_decide(server, s
 
         await server.sealed.try_now(lambda: server.reloading.config)
 
-        assert ([fault.code for fault in server.sealed.trial_faults()], server.codes) == (["SecretTrialFails"], [])
+        assert ([fault.code for fault in server.trial_faults], server.codes) == (["SecretTrialFails"], [])
         service.before("open", afterwards)
         await server.clock.advance(30)
-        assert (server.sealed.trial_faults(), server.codes) == ([], codes)
+        assert (server.trial_faults, server.codes) == ([], codes)
 
 
 async def test_callers_in_a_loop_share_one_trial(server, service):
@@ -375,7 +381,7 @@ async def test_the_end_of_a_short_outage_is_noticed_within_the_grace(server, ser
 
         await server.clock.advance(5)
 
-        assert (server.sealed.trial_faults(), server.codes) == ([], [])
+        assert (server.trial_faults, server.codes) == ([], [])
 
 
 async def test_a_slow_trial_that_has_passed_is_not_repeated_at_once(tmp_path, service):
@@ -392,7 +398,7 @@ async def test_a_slow_trial_that_has_passed_is_not_repeated_at_once(tmp_path, se
         pending = []
         for _ in range(2):
             await asyncio.gather(server.sealed.try_now(lambda: server.reloading.config), server.clock.advance(7))
-            pending.append(len(server.sealed.trial_faults()))
+            pending.append(len(server.trial_faults))
             await server.clock.advance(10)
 
     assert pending == [1, 0]

@@ -12,7 +12,7 @@ from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import Answer, ClientError, ClientSettings, UnexpectedResponse
 from caserver.common.text.fields import Secret
 from caserver.health.codes import UPKEEP_CODES, has_grace
-from caserver.health.trials import SIGNING
+from caserver.health.signing import SIGNING
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.views.hosts import host_title

@@ -18,6 +18,7 @@ from caserver.common.environment import Clock
 from caserver.common.key_types import PrivateKey
 from caserver.common.notes import Note
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.pki import certificates
 from caserver.pki.certificates import LeafTemplate, describe, make_root, make_root_csr
 from caserver.pki.keys import public_key_der
@@ -206,7 +207,7 @@ class FakeVaultProvider:
         await self._server.reached("check health")
         path, epoch = self._at
         missing = epoch not in self._server.signers.get(path, {})
-        problems = (*self._server.problems, *((("issuer-missing", "deleted"),) if missing else ()))
+        problems = (*self._server.problems, *((Fault("issuer-missing", "deleted"),) if missing else ()))
         return Health(30.0, problems, self._server.token_expires_at, missing, self._server.token_renews_at)
 
     async def run_trial(self, sign):

@@ -9,6 +9,7 @@ from caserver.common.text.fields import Secret
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Health, Provider
 from caserver.server.providers.vault.settings import VaultAuthMethod
+from tests.testkit.judges.faults import texts
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import VaultLab, listed, now, with_vault
 
@@ -33,7 +34,7 @@ async def until(provider: Provider, wanted: Callable[[Health], bool]) -> Health:
 
 
 def codes(health: Health) -> list[str]:
-    return [code for code, _ in health.problems]
+    return list(texts(health.problems))
 
 
 def approle(server: Server, **options: object) -> VaultAuthMethod:

@@ -45,6 +45,7 @@ from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.rigs.assembled import assembled
@@ -195,7 +196,7 @@ async def leading_node(
 ) -> AsyncIterator[Node]:
     """A single server with an initialized CA."""
     async with running(build_node(FakeLog(), initial=initial, clock=clock, server=server)) as node:
-        assert node.state.active_root is not None, node.authority.degraded
+        assert node.state.active_root is not None, degraded(node.authority)
         yield node
 
 

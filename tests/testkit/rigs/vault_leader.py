@@ -30,6 +30,7 @@ from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.judges.faults import degraded
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab
 from tests.testkit.rigs.assembled import assembled
@@ -60,7 +61,7 @@ class Leader:
     @property
     def active(self) -> CARoot:
         root = self.log.state.active_root
-        assert root is not None, self.authority.degraded
+        assert root is not None, degraded(self.authority)
         return root
 
     async def put(self, config: Mapping[str, object]) -> Plan:

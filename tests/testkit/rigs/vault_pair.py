@@ -44,7 +44,7 @@ class Member:
 
     async def reasons(self) -> dict[str, str]:
         """Return the symptoms after a new trial, by code."""
-        return {symptom.code: symptom.reason for symptom in (await self.tried()).symptoms}
+        return {fault.code: fault.text for fault in (await self.tried()).faults}
 
     async def execute(self, request: Request[Any]) -> Any:
         return await self.server.dispatcher.execute(Caller(request_id=token_hex()), request)

@@ -57,7 +57,10 @@ def test_each_code_gets_its_remedy() -> None:
 
     known, unknown = check_problems("provider", degraded)
 
-    assert (known.result, known.remedy) == ("VaultRefused: no policy", "add the permission that the reason names")
+    assert (known.result, known.remedy) == (
+        "VaultRefused: no policy",
+        "add the missing permission to the policy in Vault",
+    )
     assert unknown.remedy
     assert [each.remedy for each in check_problems("provider", [])] == [""]
 

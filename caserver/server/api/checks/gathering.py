@@ -182,6 +182,7 @@ class Gathering:
         node = self._node
         facts = self._facts
         facts.bundle = _plain(Roots.of(node.log.state))
+        facts.of_state = node.conditions.of_state()
         facts.problems = _plain(node.ready().degraded)
         self.shown.upgrade = upgrade.status_of(node, node.log.state.level)
         facts.upgrade = _plain(self.shown.upgrade)

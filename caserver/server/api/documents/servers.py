@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from caserver.common.environment import release
 from caserver.common.net.host_port import host_port
-from caserver.common.problems import Detailed, Problem
 from caserver.common.text.fields import format_go_duration
+from caserver.health.faults import Fault
 from caserver.server.api.documents.ca import Coded, Codes, Count, Document, Expiry, instant
 from caserver.server.authority.cluster_servers import are_healthy, failure_tolerance
 from caserver.server.internode.releases import UNKNOWN, Release
@@ -87,10 +87,10 @@ class Degradation(Document, frozen=True, omit_defaults=True):
     subject: Annotated[str, Meta(description="The ID of the root or cleanup, or the server whose trial fails.")] = ""
     command: Annotated[str, Meta(description="The command in the reason, if it is the whole repair.")] = ""
 
-    @property
-    def problem(self) -> Problem:
-        """The same, as servers exchange it."""
-        return Detailed.of(self.code, self.reason, subject=self.subject, command=self.command)
+    @classmethod
+    def of(cls, fault: Fault) -> Degradation:
+        """Build the document."""
+        return cls(fault.code, fault.text, fault.subject, fault.command)
 
 
 class Readiness(Document, frozen=True):

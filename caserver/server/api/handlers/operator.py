@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from http import HTTPStatus
 
 from msgspec.structs import replace
@@ -15,7 +15,10 @@ from caserver.common.former_sentences.health import details_in
 from caserver.common.net import error_headers
 from caserver.common.net.host_port import PORT_MAX, host_port
 from caserver.errors import CaserverError, ErrorCode, InvalidRequest, NoLeader, NotFound
-from caserver.health.codes import READY_CODES
+from caserver.health.codes import row_of
+from caserver.health.fault_checks import plain_among_sealed
+from caserver.health.faults import Fault
+from caserver.health.ready_codes import READY_CODES
 from caserver.server.acl.permissions import OPERATOR_READ, Caller
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Success, code_of, codes_of
@@ -55,16 +58,6 @@ from caserver.server.state.views.hosts import machine_methods
 from caserver.server.state.views.partner_views import lacking_authority
 
 AUDIT_ENTRIES = 20  # in an answer, by default
-_NAMING_THEIR_SERVER = {
-    "BackupNearLimit",
-    "BackupOverdue",
-    "CannotSignAsLeader",
-    "KeyUnreachable",
-    "SecretNotOpened",
-    "SecretNotSealed",
-    "SecretTrialFails",
-    "SigningFails",
-}
 _GIVEN_MAX = 300  # characters of a name or an address; valid ones are shorter
 _HOST_PORT = re.compile(r"(?:\[(.+)\]|([^:]+))(?::([0-9]{1,5}))?")
 _HOST = re.compile(r"[^%]+|.*:.*%[\w.-]{1,15}", re.ASCII)  # only an IPv6 address has a zone
@@ -214,18 +207,18 @@ async def health_of(node: NodeView, found: ServersRead) -> Health:
     ]
     others = [each for each in found.servers if each.connected and each.name != node.node_name]
     of_keys, answers = await asyncio.gather(
-        asyncio.gather(*(_key_problems(node, name) for name in followers)),
+        asyncio.gather(*(_key_faults(node, name) for name in followers)),
         asyncio.gather(*(_ask_for_problems(node, each.name) for each in others)),
     )
     answered = list(zip(others, answers, strict=True))
     seals = {each.name: answer.seals_secret for each, answer in answered}
-    unsealed = _plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None})
+    unsealed = plain_among_sealed(seals | {node.node_name: node.settings().sealing is not None})
     leader = next((server.name for server in found.servers if server.leader), "")
     degraded = (
         *_reported(found, leader),
-        *(Degradation(*problem) for problems in of_keys for problem in problems),
+        *(Degradation.of(fault) for faults in of_keys for fault in faults),
         *(problem for server, answer in answered for problem in _unnamed(answer, server, found)),
-        *(Degradation(*problem) for problem in unsealed),
+        *map(Degradation.of, unsealed),
     )
     return Health.of(found, node.cluster, dict.fromkeys(degraded))
 
@@ -255,22 +248,12 @@ def _unnamed(answer: ProblemsRead, server: ServerStatus, known: ServersRead) -> 
     """Yield the problems of another server that the leader has not named. Each reason names the server."""
     covered = {"ServerUnreachable", *(code for code, _ in known.problems if server.leader)}
     for found in _reported(answer, server.name):
-        if found.code not in covered and found.problem not in known.problems:
-            place = "" if found.code in _NAMING_THEIR_SERVER else f"on {server.name}: "
+        if found.code not in covered and (found.code, found.reason) not in known.problems:
+            place = "" if row_of(found.code).names_server else f"on {server.name}: "
             yield replace(found, reason=place + found.reason)
 
 
-def _plain_among_sealed(seals: Mapping[str, bool | None]) -> tuple[tuple[str, str], ...]:
-    """Name each server that was left out when the others were sealed: its disk is still the whole CA."""
-    sealed = min((name for name, each in seals.items() if each), default="")
-    return tuple(
-        ("SecretNotSealed", f"{name} stores a plain secret, although {sealed} has commands to seal it")
-        for name, each in sorted(seals.items())
-        if sealed and each is False
-    )
-
-
-async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], ...]:
+async def _key_faults(node: NodeView, server: str) -> tuple[Fault, ...]:
     """Ask another server whether it can sign with the key of the active root, if that is in a device."""
     if (check := key_reach.active_key(node.log.state)) is None:
         return ()
@@ -278,7 +261,7 @@ async def _key_problems(node: NodeView, server: str) -> tuple[tuple[str, str], .
         problem = (await node.leader.ask(server, Caller(source=node.node_name), check)).problem
     except CaserverError as exc:
         problem = f"it is unknown whether {server} can sign: {exc.detail}"
-    return key_reach.with_code(problem)
+    return (Fault("KeyUnreachable", problem),) if problem else ()
 
 
 async def get_autopilot_configuration(node: NodeView, call: Call) -> Reply:

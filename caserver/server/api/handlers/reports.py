@@ -8,7 +8,7 @@ from functools import lru_cache
 import msgspec
 
 from caserver.errors import Conflict, InvalidRequest
-from caserver.health.codes import GRACE
+from caserver.health.ready_codes import GRACE
 from caserver.pki.effect_report import Obstacle, Report, ServiceReport, tag_of_id
 from caserver.pki.post_quantum.trial import Verdict
 from caserver.pki.spiffe import check_service_name

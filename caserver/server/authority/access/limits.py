@@ -9,6 +9,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 
 from caserver.errors import Conflict, InvalidRequest, RateLimited
+from caserver.health.faults import Fault
 from caserver.server.state.machine.removals import BARS_MAX, barred_in, bars_of
 from caserver.server.state.stored.acl import TOKENS_RESERVED, ACLState, Token, host_token_size, stored_size
 from caserver.server.state.stored.commands import (
@@ -64,9 +65,9 @@ def require_room_for_bar(state: CAState, remedy: str) -> None:
         raise Conflict(f"{BARS_MAX} machines and subjects are barred, which is the limit; {remedy}")
 
 
-def size_problems(acl: ACLState) -> list[tuple[str, str]]:
-    """Return code and reason of a problem if hosts and tokens are near their limit."""
-    return [("TokensNearLimit", _usage(acl))] if acl.lookup.size >= SIZE_NEAR else []
+def size_faults(acl: ACLState) -> list[Fault]:
+    """Return a fault if hosts and tokens are near their limit."""
+    return [Fault("TokensNearLimit", _usage(acl))] if acl.lookup.size >= SIZE_NEAR else []
 
 
 def _with_reserved(host: Host | None) -> int:

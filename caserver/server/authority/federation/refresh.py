@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from dataclasses import dataclass, field
-from functools import lru_cache
+from functools import lru_cache, partial
 
 import structlog
 
@@ -13,9 +13,11 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
+from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe_bundle import Owner, own_roots
+from caserver.remedies import outside, run
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
 from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
@@ -97,30 +99,41 @@ class Refresh:
             if not self._log.leadership.is_leader:
                 self._progress = {}
 
-    def problems(self, *, named: bool) -> tuple[tuple[str, str], ...]:
-        """Return code and reason of each problem; only operators may read ``named`` ones."""
-        state, found = self._log.state, dict[str, list[str]]()
+    def faults(self, *, named: bool) -> tuple[Fault, ...]:
+        """Return one fault for each code, with the remedy of its first partner. Only operators may read ``named`` ones."""
+        state, found = self._log.state, dict[str, list[Fault]]()
         for partner in partners_of(state) if self._log.leadership.is_leader else ():
-            reasons = ("PartnerBundleStale", self._staleness(partner)), ("PartnerBehind", self._lag(state, partner))
-            for code, reason in reasons:
-                if reason:
-                    found.setdefault(code, []).append(f"{partner.trust_domain}: {reason}")
-        hidden = "see: caserver partners"
-        return tuple((code, "; ".join(each) if named else hidden) for code, each in found.items())
+            lag = self._lag(state, partner)
+            for fault in filter(None, [self._staleness(partner), Fault("PartnerBehind", lag) if lag else None]):
+                found.setdefault(fault.code, []).append(
+                    fault._replace(reason=f"{partner.trust_domain}: {fault.reason}")
+                )
+        if not named:
+            return tuple(Fault(code, "see: caserver partners") for code in found)
+        return tuple(same[0]._replace(reason="; ".join(fault.reason for fault in same)) for same in found.values())
 
-    def _staleness(self, partner: Partner) -> str:
+    def _staleness(self, partner: Partner) -> Fault | None:
+        stale = partial(Fault, "PartnerBundleStale")
+        replace = outside(f"save the present bundle of {partner.trust_domain} in the file partner.json").then(
+            run("partners add -replace -profile=file -bundle=partner.json", f"-trust-domain={partner.trust_domain}")
+        )
         progress = self._progress.get((partner.trust_domain, partner.added_at))
         if progress and self._has_lasted(progress.failing_since, FAILING_FOR):
-            return progress.error
+            return stale(progress.error)
         if partner.is_from_backup:
-            return "" if partner.endpoint.urls else "its file came from a backup; add the present one with -replace"
+            return None if partner.endpoint.urls else stale("its file came from a backup", replace)
         if partner.remote is None and (foreign := _foreign_root(partner.bundle.roots, partner.trust_domain)):
-            return f"its stored bundle {foreign}. Otherwise, add the partner again with -replace"
+            return stale(f"its stored bundle {foreign}", replace)
         end, now = expires_at(partner), epoch_seconds(self._clock)
         if end is not None and not partner.endpoint.urls and end < now + FILE_NOTICE:
-            return f"the roots of its file end at {format_time(end)}; add a new one with -replace"
-        is_only_for_jwts = end is None and partner.remote is None and partner.bundle.jwt_keys
-        return "" if (end or 0) > now or is_only_for_jwts else "it has no valid root; tell its operator, or remove it"
+            return stale(f"the roots of its file end at {format_time(end)}", replace)
+        if (end or 0) > now or (end is None and partner.remote is None and partner.bundle.jwt_keys):
+            return None
+        remove = run("partners remove", partner.trust_domain)
+        remedy = outside(f"tell the operator of {partner.trust_domain}").otherwise(
+            remove, "only if it is gone for good"
+        )
+        return stale("it has no valid root", remedy)
 
     def _lag(self, state: CAState, partner: Partner) -> str:
         progress = self._progress.get((partner.trust_domain, partner.added_at))

@@ -14,6 +14,7 @@ from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidConfig, InvalidRequest
+from caserver.health.faults import Fault
 from caserver.pki.certificates import load_certificate
 from caserver.pki.dns_names import template_of
 from caserver.pki.granted_names import (
@@ -110,8 +111,8 @@ class Omissions:
         self._hosts: object = None  # the same for hosts
         self._of_hosts = 0
 
-    def problems(self, state: CAState) -> list[tuple[str, str]]:
-        """Return code and reason, without the names: everybody may read it."""
+    def faults(self, state: CAState) -> list[Fault]:
+        """Return the fault without the names: everybody may read it."""
         if not state.grants:
             return []
         if (version := (state.roots_index, state.grants.index)) != self._version:
@@ -119,7 +120,7 @@ class Omissions:
             self._version = version
         count = self._of_services + self._of_hosts
         reason = f"LeafDNSNames or Name Constraints keep {count} of the granted names out of leaves"
-        return [("NamesOmitted", reason)] if count else []
+        return [Fault("NamesOmitted", reason)] if count else []
 
     def _count(self, state: CAState, rules: NameRules) -> None:
         if rules != self._rules:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from caserver.health.faults import Fault
 from caserver.server.holders.reissue import HOLDER_LEAVES_MAX
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.views.hosts import host_title
@@ -56,19 +57,19 @@ class Runaways:
         return sorted(found, key=lambda each: -each.leaves)
 
 
-def problems(found: Sequence[Streak], acl: ACLState | None) -> tuple[tuple[str, str], ...]:
-    """Return code and reason if a caller stays at the limit. Without ``acl``, the reason is public and names nobody."""
+def faults(found: Sequence[Streak], acl: ACLState | None) -> tuple[Fault, ...]:
+    """Return a fault if a caller stays at the limit. Without ``acl``, the reason is public and names nobody."""
     if not found:
         return ()
     if acl is None:
-        return (("CallerAtLimit", "a caller stays at the signing limit; caserver doctor names it"),)
+        return (Fault("CallerAtLimit", "a caller stays at the signing limit; caserver doctor names it"),)
     named = [
         f"{_title(acl, each.caller)} has been at the signing limit for {each.refused_at - each.since:.0f} s "
         f"and got {each.leaves} leaves"
         for each in found[:_NAMED_MAX]
     ]
     more = [f"{len(found) - _NAMED_MAX} more callers are at the limit"] if len(found) > _NAMED_MAX else []
-    return (("CallerAtLimit", "; ".join([*named, *more])),)
+    return (Fault("CallerAtLimit", "; ".join([*named, *more])),)
 
 
 def _title(acl: ACLState, caller: str) -> str:

@@ -19,13 +19,13 @@ from msgspec.structs import replace
 
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.common.problems import Detailed
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
+from caserver.health.faults import Fault
+from caserver.remedies import outside, run, wait
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.upkeep.needed_keys import Answers, AskBackups, backups_of_servers, why_needed
-from caserver.server.authority.upkeep.provider_health import Symptom
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
@@ -62,15 +62,11 @@ class Cleanups:
         self._waits: dict[str, RetryTimer] = {}  # of keys that wait for the backups, which is no failure
 
     @property
-    def problems(self) -> tuple[tuple[str, str], ...]:
-        """(code, reason) for each cleanup that failed, the oldest failure first."""
-        return tuple(Detailed.of("CleanupOwed", self._reason(each), subject=each.id) for each in self._failed())
-
-    @property
-    def symptoms(self) -> tuple[Symptom, ...]:
-        """The first of ``problems`` with its age. Health shows each code once, and a new failure must not hide an old one."""
-        oldest = self._failed()[:1]
-        return tuple(Symptom("CleanupOwed", self._reason(each), self._backoffs[each.id].lasted) for each in oldest)
+    def faults(self) -> tuple[Fault, ...]:
+        """The cleanup that has failed for the longest time. A new failure must not hide the age of an old one."""
+        failed = (cleanup for cleanup in self._log.state.cleanups if self._error(cleanup))
+        oldest = max(failed, key=lambda cleanup: self._backoffs[cleanup.id].lasted, default=None)
+        return () if oldest is None else (self._fault(oldest),)
 
     def forget_attempts(self) -> None:
         """Forget failed attempts: a new leader tries all cleanups at once, and a follower knows no problems."""
@@ -140,7 +136,7 @@ class Cleanups:
             await self._tasks.at_provider(self._remove(state, cleanup))
         except (CaserverError, Corrupt) as exc:
             backoff = self._backoffs.setdefault(cleanup.id, RetryTimer(self._clock, RETRY_MIN, RETRY_MAX))
-            backoff.failed(str(exc))
+            backoff.failed(exc)
             _log.warning("cleanup failed, it will be retried", id=cleanup.id, error=str(exc))
             return False
         self._backoffs.pop(cleanup.id, None)
@@ -229,13 +225,15 @@ class Cleanups:
             return None
         return provider.leftovers(configuration, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
 
-    def _failed(self) -> list[PendingCleanup]:
-        failed = (each for each in self._log.state.cleanups if self._error(each))
-        return sorted(failed, key=lambda each: -self._backoffs[each.id].lasted)
-
-    def _reason(self, cleanup: PendingCleanup) -> str:
-        remedy = f"to abandon it, run `caserver cleanups forget {cleanup.id}`"
-        return f"cleanup {cleanup.id} failed and will be retried: {self._error(cleanup)}; {remedy}"
+    def _fault(self, cleanup: PendingCleanup) -> Fault:
+        timer = self._backoffs[cleanup.id]
+        fault = Fault.of("CleanupOwed", timer.cause, f"cleanup {cleanup.id} failed and will be retried")
+        repair = (fault.remedy or outside("repair the former provider")).then(
+            wait(timer.remaining + 1, until="the leader has tried the cleanup again")
+        )
+        abandon = run("cleanups forget", cleanup.id, to="leave its keys there")
+        remedy = repair.otherwise(abandon, "only if that provider is lost for good")
+        return fault._replace(remedy=remedy, subject=cleanup.id, lasted=timer.lasted)
 
     def _error(self, cleanup: PendingCleanup) -> str:
         backoff = self._backoffs.get(cleanup.id)

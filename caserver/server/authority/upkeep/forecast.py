@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from caserver.common.problems import ExpiryKind
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.pki.certificates import describe
+from caserver.remedies import Remedy, outside, run
 from caserver.server.authority.upkeep.maintenance import Failures, renewal_at
 from caserver.server.keys import https_ca
 from caserver.server.operations.ca import Expiry
@@ -104,20 +105,41 @@ def is_urgent(expiry: Expiry, now: int) -> bool:
     return found is not None and found <= NOTICES[1]
 
 
+def new_root(state: CAState, root: CARoot) -> Remedy:
+    """Return how an operator replaces the active root, if caserver made it or it is the operator's own."""
+    if is_replaceable(state):
+        return run("rotate", to="replace the root")
+    if not root.custody.has_top_key:
+        return outside(f"make another root the default issuer in {root.provider.capitalize()}").then(run("rotate"))
+    if root.custody.is_in_device:
+        made = outside("make a key with the label new-root in the HSM, and save its root in root.pem")
+        return made.then(run("config set KeyLabel=new-root RootCert=@root.pem"))
+    made = outside("save your next root in root.pem, and its key in root.key")
+    return made.then(run("config set PrivateKey=@root.key RootCert=@root.pem"))
+
+
+def new_chain(root: CARoot, *, below_new_root: bool = False) -> Remedy:
+    """Return how an operator gets a new intermediate below an external root."""
+    below = " below a new root" if below_new_root else ""
+    if root.custody.is_at_provider:
+        signed = outside(f"have a new default issuer at RootPKIPath signed{below}")
+        return signed.then(run("rotate" if below else "roots renew-intermediate"))
+    signed = outside(f"have its output signed{below}, and save the chain in chain.pem")
+    return run("roots csr").then(signed).then(run("roots install-chain chain.pem"))
+
+
+def _capitalized(remedy: Remedy) -> str:
+    text = str(remedy)
+    return text[0].upper() + text[1:]
+
+
 def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: int) -> Expiry:
     subject, at = f"Root {_shown(root)}", rotation_at(state, now)
     if at is not None:
         return Expiry(
             subject, "Replace it by a new root", at, expires, automatic=True, problem=problem, kind=ExpiryKind.ROOT
         )
-    if is_replaceable(state):
-        action = "Rotate the root: caserver rotate"
-    elif not root.custody.has_top_key:
-        provider = root.provider.capitalize()
-        action = f"Make another root the default issuer in {provider}, then run: caserver rotate"
-    else:
-        key = "KeyLabel=LABEL" if root.custody.is_in_device else "PrivateKey=@FILE"
-        action = f"Replace your root: caserver config set {key} RootCert=@FILE"
+    action = _capitalized(new_root(state, root))
     # Later, the old root could not cross-sign the new one for long enough.
     latest = expires - min(link_ttl(root.leaf_ttl_max), (root.not_after - root.not_before) // 3)
     notice_from = _last_third(root.not_before, root.not_after)
@@ -127,11 +149,8 @@ def _active_root(state: CAState, root: CARoot, expires: int, problem: str, now: 
 def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
     """Yield an external root, and the chain below it unless that ends with the root."""
 
-    def expiry(kind: ExpiryKind, subject: str, below: str, starts: int, ends: int) -> Expiry:
-        action = f"Have the output of `caserver roots csr` signed{below}, then run: caserver roots install-chain FILE"
-        if root.custody.is_at_provider:
-            command = "rotate" if below else "roots renew-intermediate"
-            action = f"Have a new default issuer at RootPKIPath signed{below}, then run: caserver {command}"
+    def expiry(kind: ExpiryKind, subject: str, starts: int, ends: int) -> Expiry:
+        action = _capitalized(new_chain(root, below_new_root=kind is ExpiryKind.ROOT))
         act_at = ends - min(max(EXTERNAL_LEAD, link_ttl(root.leaf_ttl_max)), (ends - starts) // 4)
         return Expiry(
             subject, action, act_at, ends, automatic=False, notice_from=starts + (ends - starts) // 2, kind=kind
@@ -141,12 +160,11 @@ def _external(root: CARoot, chain_ends: int) -> Iterator[Expiry]:
         yield expiry(
             ExpiryKind.INTERMEDIATE,
             f"Intermediate below root {_shown(root)}",
-            "",
             describe(lineage(root).given[0]).not_before,
             chain_ends,
         )
         chain_ends = root.not_after
-    yield expiry(ExpiryKind.ROOT, f"Root {_shown(root)}", " below a new root", root.not_before, chain_ends)
+    yield expiry(ExpiryKind.ROOT, f"Root {_shown(root)}", root.not_before, chain_ends)
 
 
 def _former_root(root: CARoot, kept: int) -> Expiry:
@@ -172,7 +190,7 @@ def _token(provider: str, health: Health, now: int) -> Iterator[Expiry]:
         return
     expires, renewal = int(health.token_expires_at), health.token_renews_at
     overdue = renewal is None or renewal <= now
-    causes = [reason for code, reason in health.problems if code != "VaultRootChanged"]  # that stops no renewal
+    causes = [fault.reason for fault in health.problems if fault.code != "VaultRootChanged"]  # that stops no renewal
     yield Expiry(
         subject=f"{provider} token",
         action=_replacement(health) if renewal is None else "Renew it",
@@ -196,4 +214,6 @@ def _last_third(not_before: int, not_after: int) -> int:
 def _replacement(health: Health) -> str:
     if health.token_file:
         return f"Write a new token into {health.token_file} on the leader"
-    return "Replace the token: caserver config set Token=@FILE"
+    return _capitalized(
+        outside("save a new token of Vault in the file vault.token").then(run("config set Token=@vault.token"))
+    )

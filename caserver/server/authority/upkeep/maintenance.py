@@ -18,6 +18,7 @@ from caserver.common.backoff import Backoff, RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, Corrupt
+from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.server.authority.access.future_tokens import FutureTokens
 from caserver.server.authority.ca_keys import CAKeys
@@ -25,7 +26,7 @@ from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.upkeep.cleanups import Cleanups
-from caserver.server.authority.upkeep.provider_health import ProviderHealth, Symptom
+from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.operations.ca import RenewIntermediate, RotateRoot
 from caserver.server.raft.ports import Leadership
@@ -87,6 +88,13 @@ def renewal_at(root: CARoot, leaf_ttl: int) -> int | None:
     return issuer.not_before + max(lifetime // 3, min(lifetime // 2, latest))
 
 
+def _with_effect(effect: str, error: CaserverError | Corrupt) -> CaserverError | str:
+    """Put the effect of an error before its text, and keep its remedy."""
+    if isinstance(error, CaserverError) and error.remedy:
+        return CaserverError(f"{effect}: {error.bare_detail}").with_remedy(error.remedy)
+    return f"{effect}: {error}"
+
+
 class Failures(Struct, frozen=True):
     """Why automatic steps failed; empty if they did not."""
 
@@ -130,16 +138,13 @@ class Maintenance:
         return Failures(renewal=self._renewing.error, rotation=self._rotating.error)
 
     @property
-    def problems(self) -> tuple[tuple[str, str], ...]:
-        """(code, reason) for each step that failed."""
-        found = (("IntermediateExpiring", self._renewing.error), ("RotationFailed", self._rotating.error))
-        return (*(each for each in found if each[1]), *self._cleanups.problems)
-
-    @property
-    def symptoms(self) -> tuple[Symptom, ...]:
-        """Those ``problems`` whose severity depends on their age, each code once."""
-        renewal = Symptom("IntermediateExpiring", self._renewing.error, self._renewing.lasted)
-        return (renewal, *self._cleanups.symptoms) if renewal.reason else self._cleanups.symptoms
+    def faults(self) -> tuple[Fault, ...]:
+        """The steps that have failed."""
+        timers = {"IntermediateExpiring": self._renewing, "RotationFailed": self._rotating}
+        failed = (
+            Fault.of(code, timer.cause)._replace(lasted=timer.lasted) for code, timer in timers.items() if timer.cause
+        )
+        return (*failed, *self._cleanups.faults)
 
     async def run(self) -> None:
         """Run one step after another until cancelled."""
@@ -263,7 +268,7 @@ class Maintenance:
         try:
             return await self._rotation.replace_certificate(request)
         except (CaserverError, Corrupt) as exc:
-            backoff.failed(f"{fate()}: {exc}")
+            backoff.failed(_with_effect(fate(), exc))
             _log.warning("a certificate could not be replaced, it will be retried", error=backoff.error)
             return False
 

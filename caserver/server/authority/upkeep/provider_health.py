@@ -16,8 +16,9 @@ from msgspec.structs import replace
 from caserver.common.awaiting import first, wait_at_most, within
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError, Corrupt, NotInitialized
+from caserver.health.faults import Fault
 from caserver.server.authority.ca_keys import CAKeys, Issuer
-from caserver.server.providers.ports import Health, Problem
+from caserver.server.providers.ports import Health
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState, Index
@@ -37,45 +38,37 @@ def _version(state: CAState, _leadership: Leadership) -> _Version:
     return state.ca_epoch, state.configuration_index
 
 
-class Symptom(Struct, frozen=True):
-    """A problem that this server has with the provider."""
-
-    code: str
-    reason: str
-    lasted: float  # seconds without a success in between; another reason does not restart them
-
-
 class Ability(Struct, frozen=True):
     """The ability of this server to sign, by its latest trial and health check."""
 
-    symptoms: tuple[Symptom, ...]
+    faults: tuple[Fault, ...]
     unchecked: str  # why no trial was made; empty if one was, or if there is no root yet
     is_due: bool = False  # the first trial with the present role, issuer and configuration is still to come
 
 
-class Symptoms:
-    """The present problems of one source, each with its start."""
+class AgingFaults:
+    """The present faults of one source. The age of a code goes on when its reason changes."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._reasons: dict[str, str] = {}
+        self._faults: dict[str, Fault] = {}  # by code
         self._since: dict[str, float] = {}  # monotonic
 
-    def present(self) -> tuple[Symptom, ...]:
-        """Return each code once."""
+    def present(self) -> tuple[Fault, ...]:
+        """Return the faults with their ages."""
         now = self._clock.monotonic()
-        return tuple(Symptom(code, reason, now - self._since[code]) for code, reason in self._reasons.items())
+        return tuple(fault._replace(lasted=now - self._since[code]) for code, fault in self._faults.items())
 
-    def update(self, problems: Iterable[Problem]) -> bool:
-        """Replace the problems, and log the difference; return whether a code has come or gone."""
-        before = self._reasons
-        self._reasons = dict(problems)
-        self._since = {code: self._since.get(code, self._clock.monotonic()) for code in self._reasons}
-        for code in self._reasons.keys() - before.keys():
-            _log.warning("the CA provider has a problem", code=code, reason=self._reasons[code])
-        for code in before.keys() - self._reasons.keys():
+    def update(self, faults: Iterable[Fault]) -> bool:
+        """Replace the faults, and log the difference; return whether a code has come or gone."""
+        before = self._faults
+        self._faults = {fault.code: fault for fault in faults}
+        self._since = {code: self._since.get(code, self._clock.monotonic()) for code in self._faults}
+        for code in self._faults.keys() - before.keys():
+            _log.warning("the CA provider has a problem", code=code, reason=self._faults[code].text)
+        for code in before.keys() - self._faults.keys():
             _log.info("a problem of the CA provider is solved", code=code)
-        return before.keys() != self._reasons.keys()
+        return before.keys() != self._faults.keys()
 
 
 class ProviderHealth:
@@ -89,7 +82,7 @@ class ProviderHealth:
         self._is_running = False
         self._asked = asyncio.Event()
         self._answered = asyncio.Event()
-        self.symptoms = Symptoms(clock)
+        self.faults = AgingFaults(clock)
         self.doubt = asyncio.Event()  # set when the result of the latest trial may be stale
         self.latest = Health(PAUSE_MAX)
         self.issuer_missing = asyncio.Event()  # set while the issuing certificate is missing at the provider
@@ -138,7 +131,7 @@ class ProviderHealth:
         except NotInitialized:
             return RETRY  # shown as CANotInitialized
         except (CaserverError, Corrupt) as exc:
-            self._update(Health(RETRY, (("CATrouble", str(exc)),)))
+            self._update(Health(RETRY, (Fault.of("CATrouble", exc),)))
             return RETRY
         health = await self._ask(issuer)
         self._update(health)
@@ -148,16 +141,16 @@ class ProviderHealth:
         try:
             return await within(self._clock, TIMEOUT, issuer.provider.check_health(self._clock.now()))
         except TimeoutError:
-            problem = ("ProviderUnavailable", f"the CA provider did not answer within {TIMEOUT:g} s")
+            fault = Fault("ProviderUnavailable", f"the CA provider did not answer within {TIMEOUT:g} s")
         except CaserverError as exc:
-            problem = (exc.kind, exc.detail)
+            fault = Fault.of(exc.kind, exc)
         except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
             _log.exception("the health check of the CA provider failed, it will be repeated")
-            problem = ("ProviderUnknown", "the health check of the CA provider failed, see the log of the leader")
-        return replace(self.latest, check_again_in=RETRY, problems=(problem,), issuer_missing=False)
+            fault = Fault("ProviderUnknown", "the health check of the CA provider failed")
+        return replace(self.latest, check_again_in=RETRY, problems=(fault,), issuer_missing=False)
 
     def _update(self, health: Health) -> None:
-        if self.symptoms.update((*health.problems, *health.warnings)):
+        if self.faults.update((*health.problems, *health.warnings)):
             self.doubt.set()
         self.latest = health
         if health.issuer_missing:

@@ -15,11 +15,13 @@ import structlog
 
 from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.errors import CaserverError, Corrupt, NotInitialized
+from caserver.errors import CaserverError, Corrupt, NotInitialized, ProviderUnavailable
+from caserver.health.faults import Fault
+from caserver.remedies import outside
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.key_reach import KeyReach
-from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth, Symptom, Symptoms
+from caserver.server.authority.upkeep.provider_health import Ability, AgingFaults, ProviderHealth
 from caserver.server.providers.ports import TRIAL_INTERVAL, Provider, TrialResult
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
@@ -29,6 +31,8 @@ TIMEOUT = 5.0  # seconds for one trial
 PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
 RETRY = 2.0  # seconds after a trial that has failed, or had to wait
 LATE_RETRY = 15.0  # the same, once trials have failed for ``TRIAL_INTERVAL``
+
+_REACH = outside("check the provider, and the network connection to it")
 
 _log = structlog.get_logger("caserver.authority.signing_trials")
 
@@ -65,7 +69,7 @@ class SigningTrials:
         self._latest = TrialResult()
         self._tried: _Subject | None = None  # of the latest result
         self._failing_since = 0.0  # monotonic
-        self._warnings = Symptoms(clock)
+        self._warnings = AgingFaults(clock)
         self._running: asyncio.Task[None] | None = None
         self._asked_at = -inf  # monotonic
         self._planned_at = -inf  # monotonic time of the next regular trial, while ``run`` waits for it
@@ -77,7 +81,7 @@ class SigningTrials:
         """The latest result, with the other problems of the provider."""
         if self._log.state.active_root is None:
             return Ability((), "")
-        of_health = self._health.symptoms.present() if self._log.leadership.is_leader else ()
+        of_health = self._health.faults.present() if self._log.leadership.is_leader else ()
         if self._is_due:
             return Ability((*self._failure(), *of_health), "not tried yet", is_due=True)
         return Ability((*self._failure(), *of_health, *self._warnings.present()), self._latest.unchecked)
@@ -122,15 +126,16 @@ class SigningTrials:
             await asyncio.wait([self._running])
         await self._health.checked()
 
-    def _failure(self) -> tuple[Symptom, ...]:
+    def _failure(self) -> tuple[Fault, ...]:
         cause = self._latest.failure
         if not cause or self._reach.problem:  # shown as KeyUnreachable
             return ()
         node = self._log.leadership.node
-        lasted = self._clock.monotonic() - self._failing_since
         if self._log.leadership.is_leader:
-            return (Symptom("SigningFails", f"the leader {node} cannot sign leaves: {cause}", lasted),)
-        return (Symptom("CannotSignAsLeader", f"{node} could not sign if it became the leader: {cause}", lasted),)
+            fault = Fault.of("SigningFails", cause, f"the leader {node} cannot sign leaves")
+        else:
+            fault = Fault.of("CannotSignAsLeader", cause, f"{node} could not sign if it became the leader")
+        return (fault._replace(lasted=self._clock.monotonic() - self._failing_since),)
 
     def _pause(self) -> float:
         if not self._latest.failure:
@@ -151,13 +156,13 @@ class SigningTrials:
             return
         except TimeoutError:
             result = TrialResult(
-                f"the CA provider did not answer within {TIMEOUT:g} s; check it, and the network connection to it"
+                ProviderUnavailable(f"the CA provider did not answer within {TIMEOUT:g} s").with_remedy(_REACH)
             )
         except (CaserverError, Corrupt) as exc:
-            result = TrialResult(str(exc))
+            result = TrialResult(exc)
         except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
             _log.exception("a trial of the CA provider failed because of a bug")
-            result = TrialResult("internal error, see the log of this server")
+            result = TrialResult("internal error")
         if subject == _subject(self._log.state, self._log.leadership):
             self._tried = subject
             self._note(result)
@@ -203,11 +208,11 @@ class SigningTrials:
     def _note(self, result: TrialResult) -> None:
         if result.failure and not self._latest.failure:
             self._failing_since = self._clock.monotonic()
-            _log.warning("a trial shows that this server cannot sign", error=result.failure)
+            _log.warning("a trial shows that this server cannot sign", error=str(result.failure))
         elif self._latest.failure and not result.failure:
             _log.info("trials of the CA provider no longer fail")
         self._latest = result
         if self._clock.monotonic() + self._pause() < self._planned_at - PAUSE_MIN:
             self._health.doubt.set()  # the trial of a caller needs an earlier repetition than ``run`` has planned
         node = self._log.leadership.node
-        self._warnings.update((code, f"{node}: {reason}") for code, reason in result.warnings)
+        self._warnings.update(fault._replace(reason=f"{node}: {fault.reason}") for fault in result.warnings)

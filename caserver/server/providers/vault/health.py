@@ -11,9 +11,10 @@ from datetime import datetime
 from caserver.common.environment import Clock
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.given_chain import GivenChain
-from caserver.server.providers.ports import Health, Problem
+from caserver.server.providers.ports import Health
 from caserver.server.providers.vault.diagnosis import diagnose
 from caserver.server.providers.vault.pki_engine import PKIEngine
 from caserver.server.providers.vault.session import VaultSession
@@ -23,12 +24,12 @@ HEALTHY_INTERVAL = 5.0  # seconds; a check sends two small requests
 PROBLEM_INTERVAL = 2.0  # seconds
 
 
-async def reload_certificates(session: VaultSession) -> list[Problem]:
+async def reload_certificates(session: VaultSession) -> list[Fault]:
     """Use changed TLS files, or return why the former ones stay in use."""
     try:
         await session.reload_certificates()
     except InvalidConfig as exc:
-        return [("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
+        return [Fault("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
     return []
 
 
@@ -52,42 +53,42 @@ class HealthCheck:
 
     async def check(self, now: datetime, *, was_signed: bool = False) -> Health:
         """Run one check. If the latest leaf ``was_signed``, the intermediate needs no diagnosis."""
-        warnings: list[Problem] = []
+        warnings: list[Fault] = []
         file_problems = await reload_certificates(self.session)
         try:
             problems = await self._check_token(now)
-            if not any(code == "VaultTokenRejected" for code, _ in problems):
+            if not any(fault.code == "VaultTokenRejected" for fault in problems):
                 of_root, warnings = await self._check_root()
                 is_proven = was_signed and not self.session.has_use_limit  # such a token makes no trials
                 of_issuer = [] if is_proven else await diagnose(self.intermediate, self.issuer_id)
                 problems += [*of_root, *(of_issuer or self._check_expiry(now))]
         except ProviderUnavailable as exc:
-            problems = [("VaultUnavailable", exc.detail)]
+            problems = [Fault.of("VaultUnavailable", exc)]
         except InvalidConfig as exc:
-            problems = [("VaultMisconfigured", exc.detail)]
+            problems = [Fault.of("VaultMisconfigured", exc)]
         except CaserverError as exc:
-            problems = [("VaultRefused", exc.detail)]
+            problems = [Fault.of("VaultRefused", exc)]
         problems = [*file_problems, *problems]
         expires = self._token.expires_at(now)
         renews_in = self._token.renews_in
-        needs_person = any(code in {"VaultTokenExpiring", "VaultTokenRejected"} for code, _ in problems)
+        needs_person = any(fault.code in {"VaultTokenExpiring", "VaultTokenRejected"} for fault in problems)
         return Health(
             check_again_in=PROBLEM_INTERVAL if problems else min(HEALTHY_INTERVAL, max(1.0, renews_in)),
             problems=tuple(problems),
             token_expires_at=expires,
-            issuer_missing=any(code == "VaultIssuerMissing" for code, _ in problems),
+            issuer_missing=any(fault.code == "VaultIssuerMissing" for fault in problems),
             token_file=str(self.session.endpoint.token_file or ""),
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
             warnings=(*self._token.warnings, *warnings),
         )
 
-    async def _check_token(self, now: datetime) -> list[Problem]:
+    async def _check_token(self, now: datetime) -> list[Fault]:
         try:
             return await self._token.check(now)
         except ProviderRefused as exc:
-            return [("VaultTokenRejected", exc.detail)]
+            return [Fault.of("VaultTokenRejected", exc)]
 
-    async def _check_root(self) -> tuple[list[Problem], list[Problem]]:
+    async def _check_root(self) -> tuple[list[Fault], list[Fault]]:
         """Return the problems of the root, and the warning that takes their place in the verdict."""
         try:
             pem = await self.root.default_pem()
@@ -99,7 +100,7 @@ class HealthCheck:
             return [], []
         is_kept = any(issuer.id == self.root_issuer_id and issuer.key_id for issuer in await self.root.issuers())
         reason = self._other_default(is_kept=is_kept)
-        return [("VaultRootChanged", reason)], [("VaultRotationUnfinished", reason)] if is_kept else []
+        return [Fault("VaultRootChanged", reason)], [Fault("VaultRotationUnfinished", reason)] if is_kept else []
 
     def _other_default(self, *, is_kept: bool) -> str:
         """Return cause and remedy. ``is_kept``: the issuer in use still exists, with its key."""
@@ -120,20 +121,21 @@ class HealthCheck:
             "new leaves until they have the new root"
         )
 
-    async def _without_default(self, refusal: str = "") -> Problem:
+    async def _without_default(self, refusal: str = "") -> Fault:
         problem = (await self.root.mount()).problem
         if refusal and not problem:
-            return "VaultRefused", refusal
+            return Fault("VaultRefused", refusal)
         active = describe(self.chain.root).id
-        return "VaultRootChanged", (
+        return Fault(
+            "VaultRootChanged",
             f"{problem or f'{self.root.path} has no default issuer'}, so the active root {active} can sign neither "
             "intermediates nor other roots: restore the engine, or rotate to a new default issuer or another RootPKIPath with "
-            "ForceWithoutCrossSigning = true before the intermediate expires"
+            "ForceWithoutCrossSigning = true before the intermediate expires",
         )
 
-    def _check_expiry(self, now: datetime) -> list[Problem]:
+    def _check_expiry(self, now: datetime) -> list[Fault]:
         expires = describe(self.intermediate_pem).not_after
         if expires - now.timestamp() > self.leaf_ttl:
             return []
         reason = f"the intermediate at {self.intermediate.path} expires at {format_time(expires)}"
-        return [("VaultIntermediateExpiring", reason)]
+        return [Fault("VaultIntermediateExpiring", reason)]

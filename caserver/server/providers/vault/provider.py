@@ -31,6 +31,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import Fault, fault_text
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.health.faults import Fault as HealthFault
 from caserver.pki.certificates import (
     describe,
     intermediate_common_name,
@@ -201,7 +202,7 @@ class VaultProvider:
             try:
                 session = self._session
             except InvalidConfig as exc:
-                return Health(check_again_in=PROBLEM_INTERVAL, problems=(("VaultMisconfigured", exc.detail),))
+                return Health(check_again_in=PROBLEM_INTERVAL, problems=(HealthFault.of("VaultMisconfigured", exc),))
             self._health = HealthCheck(
                 session,
                 clock=self._clock,

@@ -17,10 +17,11 @@ import structlog
 from caserver.common.environment import Clock
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
-from caserver.common.text.fields import Fault, short_duration
+from caserver.common.text.fields import Fault as SettingFault
+from caserver.common.text.fields import short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
-from caserver.server.providers.ports import Problem
+from caserver.health.faults import Fault
 from caserver.server.providers.vault.permissions import LacksPermission, check_token
 from caserver.server.providers.vault.session import Lease, VaultSession
 
@@ -44,7 +45,7 @@ async def checked_token(session: VaultSession, full_paths: Sequence[str]) -> Asy
             raise
         problem = f"{session.source.name} belongs to the namespace {own}, and {outside[0]} is outside of it"
         remedy = f'set Namespace to "{own}", or use a token of a namespace that contains both engines'
-        raise InvalidConfig(str(Fault("Namespace", problem, remedy))) from exc
+        raise InvalidConfig(str(SettingFault("Namespace", problem, remedy))) from exc
 
 
 async def require_accepted(session: VaultSession) -> None:
@@ -105,10 +106,10 @@ class TokenKeeper:
     _token_number: int = 0  # of the token that these facts describe
 
     @property
-    def warnings(self) -> tuple[Problem, ...]:
+    def warnings(self) -> tuple[Fault, ...]:
         """The limits of the token, as one problem."""
         causes = _limits(self.session)
-        return (("VaultTokenLimited", _limit_text(self.session, "; it also ".join(causes))),) if causes else ()
+        return (Fault("VaultTokenLimited", _limit_text(self.session, "; it also ".join(causes))),) if causes else ()
 
     @property
     def renews_in(self) -> float:
@@ -121,7 +122,7 @@ class TokenKeeper:
         lease = self.session.lease
         return None if lease is None else now.timestamp() + self._left(lease)
 
-    async def check(self, now: datetime) -> list[Problem]:
+    async def check(self, now: datetime) -> list[Fault]:
         """Renew the token if that is due, and warn of its end; ProviderRefused if Vault does not accept it."""
         if self.warnings:  # the operator may have followed the advice
             with suppress(InvalidConfig):
@@ -139,7 +140,7 @@ class TokenKeeper:
             try:
                 await self._renew(lease)
             except ProviderRefused as exc:  # the login
-                return [("VaultTokenExpiring", f"{self._end(lease, now)}: {exc.detail}")]
+                return [Fault("VaultTokenExpiring", f"{self._end(lease, now)}: {exc.detail}")]
         return self._expiry_problems(now)
 
     def _left(self, lease: Lease) -> float:
@@ -169,7 +170,7 @@ class TokenKeeper:
         lease = self.session.lease
         return lease is None or round(self._left(lease) - self._left(before)) > 1  # one second for rounding
 
-    def _expiry_problems(self, now: datetime) -> list[Problem]:
+    def _expiry_problems(self, now: datetime) -> list[Fault]:
         """Warn about a token that will expire, if it was neither renewed nor replaced."""
         session = self.session
         lease = session.lease
@@ -184,4 +185,4 @@ class TokenKeeper:
             is_ending = self._is_due(lease, _RENEW_AT if _stays(session) else _AGENT_IS_LATE_AT)
             why += ", and nothing has rewritten the file"
         reason = f"{session.source.name} {why}; {self._end(lease, now)}: {session.source.remedy}, or use an AuthMethod"
-        return [("VaultTokenExpiring", reason)] if is_ending else []
+        return [Fault("VaultTokenExpiring", reason)] if is_ending else []

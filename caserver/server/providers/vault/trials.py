@@ -11,6 +11,7 @@ from datetime import datetime
 
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError, ProviderRefused
+from caserver.health.faults import Fault
 from caserver.server.providers.ports import TRIAL_INTERVAL, TrialResult
 from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.health import reload_certificates
@@ -87,7 +88,9 @@ class VaultTrials:
         trial.was_denied = bool(self._missing)  # so that further logins become rare
         if not self._missing:
             return TrialResult()
-        return TrialResult(warnings=(("VaultCannotRenew", permissions.missing_text(self._session, self._missing)),))
+        return TrialResult(
+            warnings=(Fault("VaultCannotRenew", permissions.missing_text(self._session, self._missing)),)
+        )
 
     async def check_credentials(self, now: datetime) -> TrialResult:
         """Ask Vault whether the token of this server may sign leaves, and keep that token alive."""

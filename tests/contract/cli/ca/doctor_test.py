@@ -32,11 +32,11 @@ def test_a_refused_token_hides_only_what_it_must(capsys: pytest.CaptureFixture[s
         1,
         [
             "FAIL  chains       the CA has no active root and signs nothing (broken now)",
-            "                   -> follow the other problems here",
+            "                   -> wait up to 30 s until the leader has made the first root",
             "FAIL  CA           Error reading /v1/operator/autopilot/health: Unexpected response code: 403 (Permission denied)",
-            "                   -> try again, with a token that has operator:read: -token-file=FILE",
+            "                   -> try again, with a token that has operator:read in -token-file",
             "FAIL  this server  VaultUnavailable: Vault is sealed; ask its owner?[2J",
-            "                   -> repair Vault; nothing else is needed",
+            "                   -> repair Vault, or the network connection to it; nothing else is needed",
         ],
     )
 

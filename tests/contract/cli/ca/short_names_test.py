@@ -57,7 +57,7 @@ def healthy():
         }
         for name in ("ca1", "ca2", "ca3")
     ]
-    event = {"Subject": "Root bb", "Action": "Rotate the root: caserver rotate", "Automatic": False,
+    event = {"Subject": "Root bb", "Action": "To replace the root, run: caserver rotate", "Automatic": False,
              "ActAt": after(days=390, hours=1), "Urgent": False, "Problem": ""}  # fmt: skip
     pem = mesh.root("ec-256", start=datetime.now(UTC) - timedelta(days=1))
     certificate = {"RootCert": pem, "SigningKeyID": key_id(load_certificate(pem)).hex(":"), "IntermediateCerts": None,
@@ -134,7 +134,7 @@ Hosts       1000 joined
 Partners    none
 Backups     automatic; ca1 has not written one yet
 
-Next: nothing to do for 1y 25d. Then rotate the root: caserver rotate
+Next: nothing to do for 1y 25d. Then, to replace the root, run: caserver rotate
 """,
     )
 
@@ -221,7 +221,7 @@ def test_the_next_step_names_the_command_of_the_reason(server):
 
     assert server.run("status")[1].endswith("Next: run `caserver revoke -continue`, unless it is still running\n")
     server.answers[f"{CA}/holders"] |= {"Failing": 1, "Holders": [FAILING]}
-    assert server.run("status")[1].endswith("Next: solve the first problem: see: caserver services\n")
+    assert server.run("status")[1].endswith("Next: see: caserver services\n")
 
 
 @pytest.mark.parametrize(
@@ -234,7 +234,7 @@ def test_the_next_step_names_the_command_of_the_reason(server):
 def test_the_next_step_does_not_reduce_several_steps_to_one_command(server, repair):
     server.answers[READY] = {"Degraded": [{"Code": "RotatedInFuture", "Reason": f"too early; {repair}"}]}
 
-    assert server.run("status")[1].endswith("then run the command in the reason\n")
+    assert server.run("status")[1].endswith("caserver help health\n")
 
 
 def test_watching_redraws_a_terminal_and_tells_a_pipe_each_change_once(server):

@@ -55,6 +55,7 @@ from tests.testkit.builders import jwts
 from tests.testkit.builders.acl_states import auth_method
 from tests.testkit.builders.partner_states import partner
 from tests.testkit.doubles.fakes import FakeLog, ManualClock
+from tests.testkit.judges.faults import texts
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.audit_trail import CALLER, LEAF, answering, running_trail
@@ -320,11 +321,11 @@ async def test_a_failing_trail_is_shown_and_catches_up(tmp_path: Path) -> None:
         for _ in range(HELD_MAX + 5):
             await execute(CALLER, SignLeaves(("",)))
         assert await found.lines() == []
-        ((code, reason),) = found.audit.degraded
+        ((code, reason),) = texts(found.audit.faults).items()
         found.file.error = None
         await found.lines()
         lines = await found.lines()
-        assert found.audit.degraded == ()
+        assert found.audit.faults == ()
 
     assert (code, "No space left" in reason) == ("AuditFailed", True)
     assert [line["event"] for line in lines] == ["leaf issued"] * HELD_MAX + ["records lost"]

@@ -17,6 +17,7 @@ from caserver.server.operations.request import Request
 from caserver.server.state.stored.commands import ActivateRoot, BeginChange, Initialize, RaiseLevel
 from tests.testkit.builders.formats import parse_initial
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.keys import key_pem
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
@@ -43,7 +44,7 @@ async def test_the_first_leader_initializes_the_ca() -> None:
         assert describe(root.pem).uri_sans == (f"spiffe://{TRUST_DOMAIN}",)
         assert root.intermediates == ()
         assert state.cleanups == ()
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
 
 
 async def test_the_cluster_id_comes_from_the_configured_root() -> None:
@@ -89,7 +90,7 @@ async def test_without_connect_the_ca_refuses_every_operation(request_: Request[
         with pytest.raises(ConnectDisabled):
             await node.execute(Caller(), request_)
         assert node.log.entries == ()
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
 
 
 async def test_without_connect_the_log_can_still_be_read() -> None:
@@ -161,7 +162,7 @@ async def test_a_failing_ca_keeps_leadership_and_reads() -> None:
     async with running(build_node(FakeLog(), initial=broken)) as node:
         assert node.log.leadership.is_leader
         assert node.log.state.configuration is None, "a configuration that cannot work is not fixed for ever"
-        assert {code for code, _ in node.authority.degraded} == {"CATrouble", "CANotInitialized"}
+        assert set(degraded(node.authority)) == {"CATrouble", "CANotInitialized"}
         assert await node.execute(Caller(), ReadIndex()) == ReadAt(0)
         with pytest.raises(NotInitialized):
             await node.execute(Caller(), SignLeaves((csr_for("web"),)))
@@ -171,14 +172,14 @@ async def test_the_ca_recovers_when_the_provider_does() -> None:
     node = build_node(FakeLog())
     node.control.failures["prepare"] = ProviderUnavailable("the backend is asleep")
     async with running(node):
-        assert ("CATrouble", "the backend is asleep") in node.authority.degraded
+        assert ("CATrouble", "the backend is asleep") in degraded(node.authority).items()
         with pytest.raises(NotInitialized, match="asleep"):
             await node.execute(Caller(), SignLeaves((csr_for("web"),)))
         await node.clock.advance(5)
         assert node.state.active_root is None
         node.control.failures.clear()
         await node.clock.advance(60)
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         assert await node.sign("web")
 
 
@@ -204,7 +205,7 @@ async def test_a_new_configuration_can_repair_the_ca() -> None:
         assert await node.sign("web")
         await node.clock.advance(60)
         assert len(node.state.roots) == 1
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
 
 
 @pytest.mark.parametrize("trouble", ["fail_next", "lose_next_reply", "lose_next_command"])
@@ -225,7 +226,7 @@ async def test_a_wrong_cluster_secret_is_reported_in_degraded() -> None:
         task = asyncio.ensure_future(authority.run())
         log.become_leader()
         await settle()
-        ((code, reason),) = authority.degraded
+        ((code, reason),) = degraded(authority).items()
         assert code == "CATrouble"
         assert "cluster_secret" in reason
         assert await authority.handlers[ReadIndex](Caller(), ReadIndex(consistent=True)) == ReadAt(log.state.index)
@@ -245,7 +246,7 @@ async def test_a_consistent_read_proves_leadership_first() -> None:
 async def test_an_expired_root_is_reported_in_degraded() -> None:
     async with leading_node(initial_configuration(**operator_root("ec-256", days=32))) as node:
         node.clock.jump(10 * 24 * 3600)
-        assert [code for code, _ in node.authority.degraded] == ["CARootExpired"]
+        assert list(degraded(node.authority)) == ["CARootExpired"]
 
 
 async def test_errors_in_a_configuration_name_the_field() -> None:

@@ -13,6 +13,7 @@ from caserver.server.operations.ca import SignLeaves
 from caserver.server.providers.builtin.factory import initial_root_faults
 from tests.testkit.builders.formats import open_stored, parse_initial
 from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.initialization import WANTED, scene, seed
 from tests.testkit.rigs.nodes import (
     CLUSTER_ID,
@@ -106,7 +107,7 @@ async def test_the_ca_waits_until_all_servers_know_level_3():
     node = build_node(FakeLog(), initial=chosen())
     node.log.releases[node.log.node] = Release("0.2.0", 2)
     async with running(node):
-        assert "TrustDomain needs cluster level 3" in dict(node.authority.degraded)["CATrouble"]
+        assert "TrustDomain needs cluster level 3" in degraded(node.authority)["CATrouble"]
         assert node.state.cluster_id is None
         node.log.releases.clear()
         await node.clock.advance(300)

@@ -14,6 +14,7 @@ from caserver.server.authority.clock_guard import CHECK_EVERY, ClockGuard
 from caserver.server.operations.cluster import ReadAt, ReadIndex
 from caserver.server.state.stored.commands import ActivateRoot, EndCleanup, ExpireLeaves, PruneRoots
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import DAY, build_node, leading_node, operator_root, running
 
 
@@ -80,10 +81,10 @@ async def test_a_wrong_clock_stops_signing_and_changes_but_not_reads() -> None:
         for attempt in (node.sign("web"), node.configure(operator_root("ec-256"))):
             with pytest.raises(Unavailable, match="jumped"):
                 await attempt
-        assert ("ClockSkew" in dict(node.authority.degraded)) is True
+        assert ("ClockSkew" in degraded(node.authority)) is True
         assert await node.execute(Caller(), ReadIndex()) == ReadAt(node.state.index)
         await node.clock.advance(61)
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         assert await node.sign("web")
 
 
@@ -195,7 +196,7 @@ async def test_a_leader_with_a_wrong_clock_does_not_complete_a_former_change() -
         await settle()
         assert former.state.change is not None
         assert len(former.state.roots) == 1
-        assert "from the other servers" in dict(wrong.authority.degraded)["CATrouble"]
+        assert "from the other servers" in degraded(wrong.authority)["CATrouble"]
         former.log.release()
         with pytest.raises(Unavailable):
             await change

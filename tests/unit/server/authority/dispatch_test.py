@@ -49,7 +49,7 @@ def dispatcher(
     own = assembled(
         log, keyring=Keyring([bytes(32)]), clock=ManualClock(), entropy=SeededEntropy(), config=agent_settings(acl=acl)
     )
-    cluster_servers = ClusterServers(log, raft=raft, clock=ManualClock(), problems=tuple, certificates=tuple)
+    cluster_servers = ClusterServers(log, raft=raft, clock=ManualClock(), of_ca=tuple, certificates=tuple)
     handlers: Handlers = {**dict.fromkeys(OPERATIONS, handler), **cluster_servers.handlers}
     begin = partial(Write, log=log, gate=own.gate, clock=ManualClock())
     writes = cluster_servers.write_handlers

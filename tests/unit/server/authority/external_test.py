@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CSRRequired, InvalidConfig, NotLeader, ProviderRefused, ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.keys import public_key_der
 from caserver.server.acl.permissions import Caller
@@ -39,6 +40,7 @@ from tests.testkit.builders.formats import parse_initial
 from tests.testkit.builders.states import restores
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.leaks import ANY_KEY, leaks
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.external_provider import (
@@ -94,7 +96,7 @@ async def test_every_rotation_is_seamless_and_leaves_one_issuer(way: list[dict[s
             await assert_seamless(node, leaves)
             await node.clock.advance(CLEANED_UP)
             await assert_seamless(node, leaves)
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         assert node.state.cleanups == ()
         at = dict(active(node).backend)
         assert server.issuers == ({(at["path"], int(at["epoch"]))} if at else set())
@@ -139,13 +141,13 @@ async def test_the_cluster_is_initialized_once_the_external_provider_answers() -
         FakeLog(), clock=clock, server=server, initial=parse_initial("vault", {**VAULT_A, "cluster_id": CLUSTER_ID})
     )
     async with running(node):
-        assert dict(node.authority.degraded)["CATrouble"].startswith("asleep\nthe CA is not initialized")
+        assert degraded(node.authority)["CATrouble"].startswith("asleep\nthe CA is not initialized")
         server.down, server.hang = None, asyncio.Event()
         await clock.advance(40)
-        assert "did not answer in time" in dict(node.authority.degraded)["CATrouble"]
+        assert "did not answer in time" in degraded(node.authority)["CATrouble"]
         server.hang = None
         await clock.advance(120)
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         assert await node.sign("web")
 
 
@@ -331,11 +333,11 @@ class TestChanges:
             assert node.external.calls == []
             assert await node.sign("web")
             await node.clock.advance(CLEANED_UP)
-            assert "CleanupOwed" in dict(node.authority.degraded)
+            assert "CleanupOwed" in degraded(node.authority)
             server.down = None
             await node.clock.advance(600)
             assert server.issuers == set()
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     async def test_a_cleanup_at_a_dead_server_does_not_delay_others(self) -> None:
         node, server = scene()
@@ -345,11 +347,11 @@ class TestChanges:
             server.down = ProviderUnavailable("gone for good")
             await put(node, BUILTIN, ForceWithoutCrossSigning=True)
             await node.clock.advance(CLEANED_UP)
-            assert "CleanupOwed" in dict(node.authority.degraded)
+            assert "CleanupOwed" in degraded(node.authority)
             await put(node, {**operator_root("ec-384"), **UNLIMITED})
             await node.clock.advance(CLEANED_UP)
             assert [each.epoch for each in node.state.cleanups] == [epoch]
-            assert "gone for good" in dict(node.authority.degraded)["CleanupOwed"]
+            assert "gone for good" in degraded(node.authority)["CleanupOwed"]
 
     async def test_a_cleanup_uses_the_present_token_if_the_old_one_is_refused(self) -> None:
         node, server = scene()
@@ -359,7 +361,7 @@ class TestChanges:
             await put(node, vault("root-b", "inter-b", Token="s.new"))
             await node.clock.advance(CLEANED_UP)
             assert server.issuers == {("inter-b", active(node).epoch)}
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     @pytest.mark.parametrize("elsewhere", [{"Address": "https://other:8200"}, {"Namespace": "mesh"}])
     async def test_a_cleanup_never_sends_the_present_token_to_another_server_or_namespace(
@@ -371,10 +373,10 @@ class TestChanges:
             server.revoked.add("s.token")
             await put(node, vault("root-b", "inter-b", Token="s.new", **elsewhere))
             await node.clock.advance(CLEANED_UP)
-            assert "permission denied" in dict(node.authority.degraded)["CleanupOwed"]
+            assert "permission denied" in degraded(node.authority)["CleanupOwed"]
             server.revoked.clear()
             await node.clock.advance(600)
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     @pytest.mark.parametrize("member", ["prepare", "sign_leaves"])
     async def test_a_failed_change_keeps_the_old_issuer_and_is_cleaned_up(self, member: str) -> None:
@@ -470,11 +472,11 @@ class TestRenewal:
             begun = len(node.log.applied(BeginChange))
             await node.clock.advance(6 * HOUR)
             assert len(node.log.applied(BeginChange)) == begun
-            assert "could not be renewed: asleep" in dict(node.authority.degraded)["IntermediateExpiring"]
+            assert "could not be renewed: asleep" in degraded(node.authority)["IntermediateExpiring"]
             server.down = None
             await node.clock.advance(600)
             assert len(node.log.applied(SetIntermediate)) == 1
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     @pytest.mark.slow
     async def test_a_renewal_that_meets_a_short_outage_is_repeated_within_seconds(self) -> None:
@@ -484,7 +486,7 @@ class TestRenewal:
             await put(node, vault(LeafCertTTL="1h"))
             await node.clock.advance(4 * HOUR)
             server.down = ProviderUnavailable("asleep")
-            while "IntermediateExpiring" not in dict(node.authority.degraded):
+            while "IntermediateExpiring" not in degraded(node.authority):
                 await node.clock.advance(5)
             server.down = None
             await node.clock.advance(10)
@@ -511,7 +513,7 @@ class TestRenewal:
             assert await node.sign("web")
             assert len(node.log.applied(SetIntermediate)) == 1
             await node.clock.advance(CLEANED_UP)
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
 
 class TestHealth:
@@ -519,15 +521,15 @@ class TestHealth:
         node, server = scene()
         async with running(node):
             await put(node, VAULT_A)
-            server.problems = (("vault-token-expiring", "tomorrow"),)
+            server.problems = (Fault("vault-token-expiring", "tomorrow"),)
             server.token_expires_at = 5.0
             with capture_logs() as logs:
                 await node.clock.advance(100)
-                assert node.authority.degraded == (("vault-token-expiring", "tomorrow"),)
+                assert degraded(node.authority) == {"vault-token-expiring": "tomorrow"}
                 assert node.authority.token_expires_at == 5.0
                 server.problems = ()
                 await node.clock.advance(100)
-            assert not node.authority.degraded
+            assert not degraded(node.authority)
             events = [entry["event"] for entry in logs if entry.get("code") == "vault-token-expiring"]
             assert events == ["the CA provider has a problem", "a problem of the CA provider is solved"]
 
@@ -538,21 +540,21 @@ class TestHealth:
             node.log.commit(RecordSerials(1, (((1, 1, 1), 1),), Index(0)))
             server.hang = asyncio.Event()
             await node.clock.advance(100)
-            assert "ProviderUnavailable" in dict(node.authority.degraded)
+            assert "ProviderUnavailable" in degraded(node.authority)
             server.hang = None
             await node.clock.advance(100)
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     async def test_a_follower_shows_no_problems_of_the_provider(self) -> None:
         node, server = scene()
         async with running(node):
             await put(node, VAULT_A)
-            server.problems = (("x", "y"),)
+            server.problems = (Fault("x", "y"),)
             await node.clock.advance(60)
-            assert node.authority.degraded
+            assert degraded(node.authority)
             node.log.step_down()
             await settle()
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
 
 async def test_no_secret_is_logged_or_shown() -> None:

@@ -14,6 +14,7 @@ from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ChangeConfiguration
 from caserver.server.state.stored.commands import Initialize
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.initialization import WANTED, scene, seed
 from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
@@ -21,7 +22,7 @@ from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_confi
 async def assert_not_initialized(node: Node) -> None:
     await node.clock.advance(300)  # several attempts
     assert node.state.cluster_id is None
-    reason = dict(node.authority.degraded)["CATrouble"]
+    reason = degraded(node.authority)["CATrouble"]
     assert "the Vault token was refused" in reason
     assert "correct ca_config" in reason
     with pytest.raises(NotInitialized):
@@ -36,7 +37,7 @@ async def test_a_corrected_file_initializes_the_ca_at_once() -> None:
         await settle()
         assert node.state.active_root is not None
         assert await node.sign("web")
-        assert "CATrouble" not in dict(node.authority.degraded)
+        assert "CATrouble" not in degraded(node.authority)
 
 
 async def test_dns_names_that_the_root_excludes_do_not_initialize_the_ca() -> None:
@@ -44,7 +45,7 @@ async def test_dns_names_that_the_root_excludes_do_not_initialize_the_ca() -> No
     node, _ = scene(initial_configuration(**root, leaf_dns_names="{service}.mesh"))
     async with running(node):
         assert node.state.cluster_id is None
-        assert "LeafDNSNames: the Name Constraints of the root" in dict(node.authority.degraded)["CATrouble"]
+        assert "LeafDNSNames: the Name Constraints of the root" in degraded(node.authority)["CATrouble"]
         node.authority.set_initial(initial_configuration(**root, leaf_dns_names="{service}.service.consul"))
         await settle()
         assert await node.sign("web")
@@ -71,7 +72,7 @@ async def test_a_written_configuration_initializes_the_ca() -> None:
         assert await node.sign("web")
         assert (await node.configure(WANTED, provider="vault", request_id="r1")).index == changed.index
         await node.clock.advance(60)
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         assert len(node.state.roots) == 1
 
 

@@ -23,6 +23,7 @@ from caserver.server.state.stored.commands import ACLBootstrap, ACLInitialize, I
 from tests.testkit.builders.acl_states import MANAGEMENT, token
 from tests.testkit.builders.states import CLUSTER_ID, HMAC_KEY, NOW, stored
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.faults import texts
 
 STRICT = ACLMode(enabled=True, default_allow=False)
 ON = ACLSettings(enabled=True, default_allow=False, initial_management=Secret("m"))
@@ -98,12 +99,12 @@ async def test_settings_that_differ_from_the_stored_mode_are_a_problem() -> None
     with capture_logs() as lines:
         async with Rig() as rig:
             await rig.initialize()
-            assert dict(rig.upkeep.problems) == {}
+            assert texts(rig.upkeep.faults) == {}
             rig.log.commit(SetACLMode("r", NOW, ACLMode(enabled=False, default_allow=False)))
             await rig.clock.advance(3 * RETRY_AFTER)
-            ((code, reason),) = rig.upkeep.problems
+            ((code, reason),) = texts(rig.upkeep.faults).items()
             rig.settings = ACLSettings()
-            assert dict(rig.upkeep.problems) == {}
+            assert texts(rig.upkeep.faults) == {}
 
     assert code == "ACLModeDiffers"
     assert 'says enabled, default policy "deny", but the cluster uses its stored mode, disabled' in reason

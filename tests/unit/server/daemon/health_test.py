@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 import pytest
 from structlog.testing import capture_logs
 
+from caserver.health.faults import Fault
 from caserver.server.daemon.health import LEADERLESS_MAX, STALLED_AFTER, UNLISTED_FOR, Health, Validity
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
@@ -38,7 +39,7 @@ class Rig:
             clock=self.clock,
             keys=KeyIDs(KEYRING),
             certificate=lambda: certificate,
-            problems=lambda: [("ClockSkew", "the clock is wrong")],
+            faults=lambda: [Fault("ClockSkew", "the clock is wrong")],
             expiries=lambda: self.expiries,
             **options,
         )
@@ -84,7 +85,7 @@ async def test_a_server_that_is_not_listed_is_not_ready_and_names_the_command() 
             assert rig.seen == (False, ["NotListed", "ClockSkew"])
 
     reason = rig.health.readiness().degraded[0].reason
-    assert reason.endswith("run: caserver cluster add n1 -address='[fd00::4]:8300'")
+    assert reason.endswith("run: caserver cluster add n1 '-address=[fd00::4]:8300'")
     assert [each["reason"] for each in logs] == [reason]
     for each in watches:
         each.cancel()

@@ -8,7 +8,6 @@ from msgspec.structs import astuple, replace
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidRequest, NotLeader, RateLimited, Unavailable
-from caserver.health.facts import Condition, Fault
 from caserver.pki.post_quantum.library import TLSLibrary
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf
 from caserver.server.acl.permissions import Caller
@@ -19,6 +18,7 @@ from caserver.server.holders.receipt import Receipt
 from caserver.server.node.frames import VERSION, decode_answer, decode_request, encode_answer, encode_request
 from caserver.server.operations import acl, ca, cluster, federation, grants, health, jwts, login, post_quantum, receipts
 from caserver.server.operations.ca import SignLeaves
+from caserver.server.operations.former_health import Condition, Fault
 from caserver.server.operations.pods import PodKey, SignForPods
 from caserver.server.operations.request import Answer, Failure, Request
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed, Orders

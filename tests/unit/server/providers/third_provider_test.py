@@ -23,6 +23,7 @@ from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.views.lifecycle import rotation_at
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
 from tests.testkit.doubles.key_device import PIN, DeviceSettings, KeyDevice
+from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.leaks import leaks
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.nodes import active, build_node, running
@@ -116,7 +117,7 @@ async def test_the_next_leader_signs_or_names_the_provider_that_it_lacks():
         assert await accepted_by(successor, first, active(successor))
     async with running(build_node(node.log, clock=node.clock)) as stranger:
         await settle()
-        assert 'unknown CA provider "device"' in dict(stranger.authority.degraded)["CATrouble"]
+        assert 'unknown CA provider "device"' in degraded(stranger.authority)["CATrouble"]
 
 
 class LaterSettings(DeviceSettings, frozen=True):
@@ -131,7 +132,7 @@ async def test_a_provider_of_a_later_level_is_refused():
 
     initial = parse_initial("device", CONFIG, providers(device))
     async with running(build_node(FakeLog(), initial=initial, providers=providers(device))) as node:
-        assert "level 9" in dict(node.authority.degraded)["CATrouble"]
+        assert "level 9" in degraded(node.authority)["CATrouble"]
         assert node.state.configuration is None
 
 

@@ -35,7 +35,8 @@ def test_a_new_cluster_elects_no_leader_before_every_listed_server_has_reported_
 
 
 def obstacles(lab: Lab) -> list[str | None]:
-    return [node.engine.leadership().obstacle for node in lab.nodes.values()]
+    found = (node.engine.leadership().obstacle for node in lab.nodes.values())
+    return [fault and fault.text for fault in found]
 
 
 def test_every_server_of_a_new_cluster_reports_a_wrong_rejoin_flag():
@@ -47,10 +48,11 @@ def test_every_server_of_a_new_cluster_reports_a_wrong_rejoin_flag():
     learner, *others = obstacles(lab)
     assert learner == (
         "there is nothing to rejoin: no server of this cluster ever held an entry; "
-        "if its data is lost, start all with -restore; for a new CA, remove -rejoin and join_existing, and empty the data "
-        "directory of this server"
+        "to start all servers from a backup, follow `caserver help restore`; only if you want a new CA, remove -rejoin "
+        "and join_existing, and empty the data directory of this server"
     )
     missing = "missing: A (learner: remove -rejoin and join_existing there, and empty its data directory)"
+    missing += "; start A without -rejoin, and check that the servers reach each other"
     assert set(others) == {f"a new cluster elects its first leader once every listed server takes part; {missing}"}
 
     lab.crash("A")
@@ -68,7 +70,7 @@ def test_a_learner_waits_while_an_unheard_server_may_have_its_log():
     learner, waiting, _ = obstacles(lab)
     assert learner is None
     assert waiting is not None
-    assert waiting.endswith("missing: A (learner), C (not heard since this server started)")
+    assert "missing: A (learner), C (not heard since this server started); start A, C" in waiting
 
 
 def test_a_learner_in_a_working_cluster_reports_no_obstacle():

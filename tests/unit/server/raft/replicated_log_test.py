@@ -310,8 +310,8 @@ async def test_the_log_names_the_servers_that_a_new_cluster_needs():
         log.link("C", up=False)
         await asyncio.sleep(0.01)
     (obstacle,) = [each["reason"] for each in lines if each["event"] == "the new cluster has no leader yet"]
-    assert obstacle.endswith("missing: C (not heard since this server started)")
-    assert obstacle == log.leadership.obstacle
+    assert "missing: C (not heard since this server started); start C" in obstacle
+    assert obstacle == log.leadership.obstacle.text
     log.stop()
 
 

@@ -14,6 +14,7 @@ from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.ports import Provider, SignedLeaf
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored.model import HOUR, Effective
+from tests.testkit.judges.faults import texts
 from tests.testkit.programs.vault import VaultLab, listed, now, order, path_of
 from tests.testkit.programs.vault_health import EVERYTHING, approle, bound, codes, until
 from tests.testkit.programs.vault_programs import both_programs
@@ -56,7 +57,7 @@ async def test_a_token_that_cannot_be_renewed_is_reported(vault: VaultLab) -> No
     token = vault.server.restricted_token(EVERYTHING, renewable=False)
     health = await (await bound(vault, vault.configuration(), token=Secret(token))).check_health(now())
     assert (codes(health), health.token_renews_at) == (["VaultTokenExpiring"], None)
-    assert "cannot be renewed; no leaf can be signed after" in health.problems[0][1]
+    assert "cannot be renewed; no leaf can be signed after" in health.problems[0].text
 
 
 async def test_a_token_at_its_maximum_life_is_reported_before_it_expires(vault: VaultLab) -> None:
@@ -65,7 +66,7 @@ async def test_a_token_at_its_maximum_life_is_reported_before_it_expires(vault: 
     assert (await provider.check_health(now())).problems == ()
     health = await until(provider, lambda health: health.problems != ())
     assert codes(health) == ["VaultTokenExpiring"]
-    assert "reached its maximum life" in health.problems[0][1]
+    assert "reached its maximum life" in health.problems[0].text
     assert await signs(provider)
     await until(provider, lambda health: codes(health) == ["VaultTokenRejected"])
     assert not await signs(provider)
@@ -76,7 +77,7 @@ async def test_a_forbidden_renewal_is_reported(vault: VaultLab) -> None:
     token = vault.server.restricted_token(policy)
     health = await (await bound(vault, vault.configuration(), token=Secret(token))).check_health(now())
     assert codes(health) == ["VaultTokenExpiring"]
-    assert "was not renewed (1 error occurred: * permission denied)" in health.problems[0][1]
+    assert "was not renewed (1 error occurred: * permission denied)" in health.problems[0].text
 
 
 async def test_an_auth_method_replaces_expired_tokens(vault: VaultLab) -> None:
@@ -125,7 +126,7 @@ async def test_another_default_root_is_reported_and_signing_continues(vault: Vau
     vault.server.ask("POST", f"{root}/config/issuers", {"default": made["issuer_id"]})
     health = await provider.check_health(now())
     assert codes(health) == ["VaultRootChanged"]
-    assert health.warnings == (("VaultRotationUnfinished", health.problems[0][1]),)
+    assert texts(health.warnings) == {"VaultRotationUnfinished": health.problems[0].text}
     assert await signs(provider)
     found = await vault.provider(configuration).inspect()
     assert found.root_pem is not None
@@ -144,7 +145,7 @@ async def test_another_default_root_is_no_mere_warning_if_the_active_root_is_gon
     health = await provider.check_health(now())
 
     assert (codes(health), health.warnings) == (["VaultRootChanged"], ())
-    assert "-force-without-cross-signing" in health.problems[0][1]
+    assert "-force-without-cross-signing" in health.problems[0].text
     new = await vault.provider(configuration).prepare(now=now(), epoch=2)
     validity = {"not_before": now(), "not_after": now() + timedelta(days=1)}
     with pytest.raises(ProviderRefused, match="add -force-without-cross-signing"):
@@ -183,12 +184,12 @@ async def test_another_engine_at_the_intermediate_path_is_reported_and_not_chang
     assert not await signs(provider)
     health = await provider.check_health(now())
     assert codes(health) == ["VaultMountChanged"]
-    assert f"{path} is a {kind.partition('-')[0]} engine" in health.problems[0][1]
+    assert f"{path} is a {kind.partition('-')[0]} engine" in health.problems[0].text
     assert not health.issuer_missing  # no intermediate can be created there
     vault.server.ask("DELETE", f"sys/mounts/{path}")
     health = await provider.check_health(now())
     assert (codes(health), health.issuer_missing) == (["VaultIssuerMissing"], True)
-    assert f"nothing is mounted at {path}" in health.problems[0][1]
+    assert f"nothing is mounted at {path}" in health.problems[0].text
     assert (await vault.provider(configuration).prepare(now=now(), epoch=2)).intermediates
 
 
@@ -212,7 +213,7 @@ async def test_an_unmounted_engine_is_reported_without_mount_permission(vault: V
     vault.server.ask("DELETE", f"sys/mounts/{path}")
     health = await provider.check_health(now())
     assert (codes(health), health.issuer_missing) == (["VaultMountChanged"], False)
-    assert f"nothing is mounted at {path}, or the Vault token has no permission" in health.problems[0][1]
+    assert f"nothing is mounted at {path}, or the Vault token has no permission" in health.problems[0].text
 
 
 async def test_a_replaced_root_engine_is_reported_and_signing_continues(vault: VaultLab) -> None:
@@ -222,12 +223,12 @@ async def test_a_replaced_root_engine_is_reported_and_signing_continues(vault: V
     vault.server.ask("DELETE", f"sys/mounts/{root}")
     health = await provider.check_health(now())
     assert codes(health) == ["VaultRootChanged"]
-    assert f"nothing is mounted at {root}" in health.problems[0][1]
+    assert f"nothing is mounted at {root}" in health.problems[0].text
     vault.server.mount(root, "kv")
     health = await provider.check_health(now())
     assert codes(health) == ["VaultRootChanged"]
-    assert f"{root} is a kv engine" in health.problems[0][1]
-    assert "ForceWithoutCrossSigning" in health.problems[0][1]
+    assert f"{root} is a kv engine" in health.problems[0].text
+    assert "ForceWithoutCrossSigning" in health.problems[0].text
     assert await signs(provider)
 
 

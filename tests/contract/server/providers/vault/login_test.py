@@ -21,6 +21,7 @@ from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.server.state.stored.model import CARoot
 from tests.contract.server.providers.vault.proxy import proxy
+from tests.testkit.judges.faults import texts
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab, listed, now, order, with_vault
 from tests.testkit.programs.vault_programs import both_programs
@@ -199,7 +200,7 @@ async def test_a_spent_secret_id_does_not_lock_the_role(leader: Leader, tmp_path
     for _ in range(ATTEMPTS):
         leader.clock.step(A_WHILE)
         refused = await sign(provider)
-        ((code, reason),) = (await provider.check_health(now())).problems
+        ((code, reason),) = texts((await provider.check_health(now())).problems).items()
         assert isinstance(refused, ProviderRefused)
         assert (code, reason) == ("VaultTokenRejected", refused.detail)
         assert "set a valid secret_id" in reason
@@ -388,7 +389,7 @@ async def test_a_token_that_cannot_be_replaced_is_reported_before_it_expires(lea
     role.server.ask("POST", f"auth/{role.mount}/role/ca", {"token_ttl": "10m", "token_max_ttl": "10m"})
     role.server.ask("POST", "auth/token/renew-accessor", {"accessor": accessor})  # now it has ten minutes left
     for _ in range(ATTEMPTS):
-        ((code, reason),) = (await provider.check_health(now())).problems
+        ((code, reason),) = texts((await provider.check_health(now())).problems).items()
         assert code == "VaultTokenExpiring"
         assert "set a valid secret_id" in reason
     assert isinstance(await sign(provider), SignedLeaf)

@@ -24,6 +24,7 @@ from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored.model import HOUR
 from tests.contract.server.providers.vault.proxy import proxy
 from tests.contract.server.providers.vault.steps import prepared_on, refusal, signed_by, with_shipped_policy
+from tests.testkit.judges.faults import texts
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import unique
@@ -397,7 +398,7 @@ async def test_a_deleted_issuer_is_reported_and_replaced(vault: VaultLab) -> Non
     (refused,) = await provider.sign_leaves([order()])
     assert isinstance(refused, ProviderRefused)
     assert "unable to find PKI issuer" in refused.detail
-    assert [code for code, _ in (await provider.check_health(now())).problems] == ["VaultIssuerMissing"]
+    assert list(texts((await provider.check_health(now())).problems)) == ["VaultIssuerMissing"]
     renewed = await provider.prepare(now=now(), epoch=2)
     assert renewed.root_pem == prepared.root_pem
     await signed_by(vault, configuration, renewed)

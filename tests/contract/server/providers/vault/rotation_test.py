@@ -14,6 +14,7 @@ from caserver.server.operations.ca import (
 )
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.stored.model import CARoot, CAState
+from tests.testkit.judges.faults import degraded
 from tests.testkit.keys import key_pem
 from tests.testkit.programs import openssl
 from tests.testkit.programs.openbao import Server
@@ -82,7 +83,7 @@ async def test_every_rotation_keeps_connections_working_and_cleans_up(vault: Vau
         name = f"caserver-{CLUSTER_ID}-{leader.active.epoch}"
         assert ours(vault.server, signers) == {signers: [name]}
         assert vault.server.ask("LIST", f"{signers}/roles")["keys"] == [name]
-        assert leader.authority.degraded == ()
+        assert degraded(leader.authority) == {}
 
 
 def ours(server: Server, signers: str) -> dict[str, list[str]]:

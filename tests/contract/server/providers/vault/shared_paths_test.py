@@ -15,6 +15,7 @@ from caserver.server.operations.ca import RenewIntermediate, SignLeaves
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultLocal
 from tests.testkit.doubles.fakes import FakeLog
+from tests.testkit.judges.faults import degraded
 from tests.testkit.processes.cluster import CONFIGURATION, MANAGEMENT, wait_for
 from tests.testkit.processes.snapshots import successor
 from tests.testkit.programs import openssl
@@ -46,7 +47,7 @@ async def started(lab, config):
     ]
 
     def settled():
-        return log.state.active_root or "correct ca_config" in str(authority.degraded) or None
+        return log.state.active_root or "correct ca_config" in str(degraded(authority)) or None
 
     try:
         await asyncio.to_thread(wait_for, "a root or a refusal", settled)
@@ -151,7 +152,7 @@ async def test_a_second_cluster_needs_an_intermediate_path_of_its_own(vault):
         before = contents(vault.server, config)
         async with started(vault, config) as second:
             assert second.log.state.cluster_id is None
-            assert f"has the key caserver-{first.log.state.cluster_id}-1 of another" in str(second.authority.degraded)
+            assert f"has the key caserver-{first.log.state.cluster_id}-1 of another" in str(degraded(second.authority))
             await second.put(config | {"IntermediatePKIPath": unique("intermediate")})
             await second.dispatcher.execute(Caller(request_id="renew"), RenewIntermediate())
             await second.clean_up()

@@ -27,6 +27,7 @@ from caserver.server.providers.vault.settings import VaultConfiguration, VaultLo
 from caserver.server.providers.vault.tls_files import read_certificates
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.scripted_tcp import GOOD, read_request, serving
+from tests.testkit.judges.faults import texts
 from tests.testkit.programs.vault import now, own_root
 from tests.testkit.waiting import HANG_LIMIT
 
@@ -160,13 +161,13 @@ async def test_the_health_check_reloads_files_and_reports_unusable_ones(verifyin
             intermediate_pem=root,
             leaf_ttl=3600,
         )
-        assert "VaultFilesRejected" not in dict((await check.check(now())).problems)
+        assert "VaultFilesRejected" not in texts((await check.check(now())).problems)
         (verifying.directory / "client.key").unlink()
-        problems = dict((await check.check(now())).problems)
+        problems = texts((await check.check(now())).problems)
         assert "KeyFile" in problems["VaultFilesRejected"]
         assert "are not used" in problems["VaultFilesRejected"]
         verifying.put("second")
-        assert "VaultFilesRejected" not in dict((await check.check(now())).problems)
+        assert "VaultFilesRejected" not in texts((await check.check(now())).problems)
     assert {"first", "second"} == set(verifying.seen)
     assert verifying.seen[-1] == "second"
 

@@ -7,6 +7,7 @@ import pytest
 from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.server.providers.vault.settings import VaultLocal
+from tests.testkit.judges.faults import texts
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import now, order, with_vault
 from tests.testkit.programs.vault_access import EVERYTHING, Access
@@ -50,7 +51,7 @@ async def test_the_limited_uses_of_a_login_are_named(vault):
     provider = await bound(vault, vault.configuration(), token=None, auth_method=login)
     (warning,) = (await provider.inspect()).warnings
     assert "set token_num_uses=0" in warning
-    assert (await provider.check_health(now())).warnings == (("VaultTokenLimited", warning),)
+    assert texts((await provider.check_health(now())).warnings) == {"VaultTokenLimited": warning}
     refusals = [result for result in await provider.sign_leaves([order()] * 25) if isinstance(result, ProviderRefused)]
     assert {"set token_num_uses=0" in refusal.detail for refusal in refusals} == {True}
 
@@ -73,12 +74,12 @@ async def test_a_token_file_that_nobody_rewrites_is_named_before_and_after_its_e
     vault.local = VaultLocal(file_dir=tmp_path)
     provider = await bound(vault, vault.configuration(), token=None, token_file="token")
     file.write_text(access.token(explicit_max_ttl="4s"))
-    assert "explicit_max_ttl" in dict((await provider.check_health(now())).warnings)["VaultTokenLimited"]
+    assert "explicit_max_ttl" in texts((await provider.check_health(now())).warnings)["VaultTokenLimited"]
     health = await until(provider, lambda health: codes(health) == ["VaultTokenExpiring"])
-    assert f"{file} reached its maximum life, and nothing has rewritten the file" in health.problems[0][1]
+    assert f"{file} reached its maximum life, and nothing has rewritten the file" in health.problems[0].text
     health = await until(provider, lambda health: codes(health) == ["VaultTokenRejected"])
     (refused,) = await provider.sign_leaves([order()])
-    for text in (health.problems[0][1], refused.detail):
+    for text in (health.problems[0].text, refused.detail):
         assert f"{file} has expired or was revoked: write a new token into that file" in text
     file.write_text(access.token())
     health = await provider.check_health(now())

@@ -10,6 +10,7 @@ import pytest
 
 from caserver.server.authority.upkeep.provider_health import Ability
 from caserver.server.operations.ca import IssuedLeaf, RenewIntermediate, SignLeaves
+from tests.testkit.judges.faults import degraded
 from tests.testkit.programs.vault import VaultLab
 from tests.testkit.programs.vault_access import EVERYTHING, Access
 from tests.testkit.programs.vault_programs import both_programs
@@ -44,7 +45,7 @@ async def test_the_printed_line_repairs_a_policy_and_trials_store_nothing(vault,
         access.allow(READING)
         line = (await leader.reasons())["SigningFails"].splitlines()[-1]
         assert (await follower.reasons())["CannotSignAsLeader"].endswith(line)
-        assert leader.server.authority.degraded == follower.server.authority.degraded == ()
+        assert degraded(leader.server.authority) == degraded(follower.server.authority) == {}
         access.allow(READING + line)
         ((code, reason),) = (await leader.reasons()).items()
         assert (code, "sign-intermediate" in reason) == ("VaultCannotRenew", True)
@@ -72,7 +73,7 @@ async def test_a_policy_that_allows_only_signing_fails_no_trial(vault, access, t
     async with vault_pair(vault, tmp_path, Token=access.token()) as (leader, follower):
         access.allow(EVERYTHING + 'path "sys/capabilities-self" { capabilities = ["deny"] }')
         ability = await follower.tried()
-        assert (ability.symptoms, 'path "sys/capabilities-self"' in ability.unchecked) == ((), True)
+        assert (ability.faults, 'path "sys/capabilities-self"' in ability.unchecked) == ((), True)
         access.allow(EVERYTHING + 'path "auth/token/lookup-self" { capabilities = ["deny"] }')
         assert "SigningFails" not in await leader.reasons()
 
@@ -105,7 +106,7 @@ async def test_a_token_with_a_parent_is_named_until_the_file_has_a_lasting_one(v
     async with vault_pair(vault, tmp_path, TokenFile="token") as members:
         for member, file in zip(members, files, strict=True):
             assert f"{file} was created without -orphan" in (await member.reasons())["VaultTokenLimited"]
-            assert member.server.authority.degraded == ()
+            assert degraded(member.server.authority) == {}
             file.write_text(access.token())
             assert await member.tried() == ABLE
 

@@ -39,7 +39,11 @@ def test_exactly_the_released_levels_have_a_recording():
 
 
 def test_a_new_declaration_needs_a_level_that_is_not_released():
-    assert levels.shapes() == levels.recorded_shapes(HIGHEST_LEVEL), RECIPE
+    # It is never stored, and a server sends it only to a release that knows it: tests/features/health/conditions_test.py.
+    by_release = "frame ConditionRead member 01 complete:"
+    present = {line for line in levels.shapes() if not line.startswith(by_release)}
+
+    assert present == levels.recorded_shapes(HIGHEST_LEVEL), RECIPE
 
 
 @pytest.mark.parametrize("level", LEVELS)

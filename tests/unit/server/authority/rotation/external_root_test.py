@@ -31,6 +31,7 @@ from caserver.server.state.stored.commands import BeginChange, SetCSR, SetPendin
 from caserver.server.state.stored.results import Reason
 from tests.testkit.builders.company import Company, uris
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs import below_company
 from tests.testkit.rigs.below_company import URI, csr, install, refusals
 from tests.testkit.rigs.nodes import (
@@ -263,12 +264,12 @@ async def test_people_are_asked_months_before_the_chain_ends_and_no_leaf_outlive
 
     await passes(node, 364 * DAY)
     (leaf,) = await node.sign("web")
-    assert (leaf.not_after, node.authority.degraded) == (ends, ())
+    assert (leaf.not_after, degraded(node.authority)) == (ends, {})
     await passes(node, 2 * DAY)
-    assert [code for code, _ in node.authority.degraded] == ["CAChainExpired"]
+    assert list(degraded(node.authority)) == ["CAChainExpired"]
 
     await install(node, replace(company, now=node.clock.now()))
-    assert (await refusals(node), node.authority.degraded) == ([], ())
+    assert (await refusals(node), degraded(node.authority)) == ([], {})
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ from caserver.server.authority.upkeep.signing_trials import LATE_RETRY
 from caserver.server.keys.keyring import Keyring
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import Node, build_node, leading_node, running
 
 VAULT = {"Address": "https://vault:8200", "Token": "s.token", "RootPKIPath": "root", "IntermediatePKIPath": "inter"}
@@ -49,10 +50,10 @@ async def test_a_refusal_starts_trials_that_go_on_until_one_succeeds(node: Node)
     await node.clock.advance(20)
     control(node).failures["sign_leaves"] = ProviderUnavailable("sealed")
     await node.clock.advance(11)
-    (symptom,) = node.authority.ability.symptoms
-    assert (symptom.code, symptom.reason) == ("SigningFails", "the leader n1 cannot sign leaves: sealed")
-    assert 30 <= symptom.lasted <= 31
-    assert node.authority.degraded == ()
+    (fault,) = node.authority.ability.faults
+    assert (fault.code, fault.text) == ("SigningFails", "the leader n1 cannot sign leaves: sealed")
+    assert 30 <= fault.lasted <= 31
+    assert degraded(node.authority) == {}
     control(node).failures.clear()
     await node.clock.advance(2)
     assert node.authority.ability == ABLE
@@ -73,9 +74,9 @@ async def test_one_refused_request_is_no_fault(node: Node) -> None:
 async def test_an_idle_leader_has_failed_for_thirty_seconds_within_five_minutes(node: Node) -> None:
     control(node).hang = asyncio.Event()
     await node.clock.advance(295)
-    (symptom,) = node.authority.ability.symptoms
-    assert symptom.lasted >= 30
-    assert "did not answer within 5 s" in symptom.reason
+    (fault,) = node.authority.ability.faults
+    assert fault.lasted >= 30
+    assert "did not answer within 5 s" in fault.text
 
 
 async def test_a_trial_changes_no_state(node: Node) -> None:
@@ -89,7 +90,7 @@ async def test_callers_share_one_trial_each_second(node: Node) -> None:
     control(node).failures["sign_leaves"] = REFUSED
     for _ in range(3):
         answers = await asyncio.gather(*(node.authority.try_signing() for _ in range(5)))
-        assert {answer.symptoms[0].code for answer in answers} == {"SigningFails"}
+        assert {answer.faults[0].code for answer in answers} == {"SigningFails"}
     assert control(node).calls.count("sign_leaves") == 1
 
 
@@ -99,7 +100,7 @@ async def test_a_caller_waits_at_most_six_seconds_and_does_not_cancel_the_trial(
     await node.clock.advance(1)
     gone.cancel()
     await node.clock.advance(5)
-    assert [symptom.code for symptom in staying.result().symptoms] == ["SigningFails"]
+    assert [fault.code for fault in staying.result().faults] == ["SigningFails"]
 
 
 async def test_a_problem_of_the_provider_starts_trials_and_a_caller_sees_its_end_at_once() -> None:
@@ -110,7 +111,7 @@ async def test_a_problem_of_the_provider_starts_trials_and_a_caller_sees_its_end
         await clock.advance(2)
         server.down = ProviderUnavailable("sealed")
         await clock.advance(40)
-        assert [symptom.code for symptom in node.authority.ability.symptoms] == ["SigningFails", "ProviderUnavailable"]
+        assert [fault.code for fault in node.authority.ability.faults] == ["SigningFails", "ProviderUnavailable"]
         server.down = None
         assert await node.authority.try_signing() == ABLE
 
@@ -120,18 +121,18 @@ async def test_a_follower_signs_nothing_and_keeps_its_failure_when_it_becomes_th
     control(follower).failures.update(check_credentials=REFUSED, sign_leaves=REFUSED)
     async with running(follower):
         await node.clock.advance(31)
-        (symptom,) = follower.authority.ability.symptoms
-        assert (symptom.code, symptom.lasted, control(follower).calls) == ("CannotSignAsLeader", 30, [])
+        (fault,) = follower.authority.ability.faults
+        assert (fault.code, fault.lasted, control(follower).calls) == ("CannotSignAsLeader", 30, [])
         follower.log.become_leader()
         await node.clock.advance(1)
-        symptom = follower.authority.ability.symptoms[0]
-        assert (symptom.code, symptom.lasted) == ("SigningFails", 31)
+        fault = follower.authority.ability.faults[0]
+        assert (fault.code, fault.lasted) == ("SigningFails", 31)
 
 
 async def test_a_follower_that_cannot_open_the_key_says_so(node: Node) -> None:
     follower = build_node(node.log.elsewhere("n2"), keyring=Keyring([b"x" * 32]), server=FakeVault(node.clock))
-    (symptom,) = (await follower.authority.try_signing()).symptoms
-    assert symptom.reason.startswith("n2 could not sign if it became the leader: the key of the active root")
+    (fault,) = (await follower.authority.try_signing()).faults
+    assert fault.text.startswith("n2 could not sign if it became the leader: the key of the active root")
 
 
 async def test_nothing_is_unchecked_before_there_is_a_root() -> None:
@@ -142,7 +143,7 @@ async def test_nothing_is_unchecked_before_there_is_a_root() -> None:
 
 async def test_a_failed_trial_of_a_caller_is_repeated_without_it(node: Node) -> None:
     control(node).failures["sign_leaves"] = REFUSED
-    assert (await node.authority.try_signing()).symptoms
+    assert (await node.authority.try_signing()).faults
     control(node).failures.clear()
     await node.clock.advance(3)
     assert node.authority.ability == ABLE

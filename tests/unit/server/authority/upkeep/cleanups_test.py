@@ -14,6 +14,7 @@ from caserver.server.authority.writes import Write
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import FakeLog, ManualClock, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.external_provider import VAULT
 from tests.testkit.rigs.nodes import CLUSTER_ID, Node, build_node, initial_configuration, operator_root, running
 
@@ -71,11 +72,11 @@ async def test_an_abandoned_cleanup_is_logged_and_not_retried() -> None:
     node, server = scene()
     async with running(node):
         cleanup = await gone_for_good(node, server)
-        assert f"cleanups forget {cleanup.id}" in dict(node.authority.degraded)["CleanupOwed"]
+        assert f"cleanups forget {cleanup.id}" in degraded(node.authority)["CleanupOwed"]
         with capture_logs() as lines:
             await abandon(node, cleanup.id)
         assert await pending_at(node) == ()
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
         tried = node.external.calls.count("cleanup")
         await node.clock.advance(3600)
         assert node.external.calls.count("cleanup") == tried

@@ -34,7 +34,14 @@ async def later(node: Node, seconds: float) -> None:
 
 async def test_an_operator_must_replace_his_own_root() -> None:
     async with leading_node(initial_configuration(auto_rotate=True, **operator_root("ec-256", days=365))) as node:
-        assert shown(node) == [("Root", "Replace your root", "2027-01-22T00:00:00Z", False)]
+        assert shown(node) == [
+            (
+                "Root",
+                "Save your next root in root.pem, and its key in root.key; then run",
+                "2027-01-22T00:00:00Z",
+                False,
+            )
+        ]
         assert fails_at(node.authority.expiries) == node.authority.expiries[0].expires_at
 
 
@@ -44,7 +51,7 @@ async def test_a_rotation_leaves_a_former_root_and_a_cross_signed_certificate() 
         assert shown(node) == [
             ("Root", "Leave it out of new leaves", "2026-03-08T12:00:00Z", True),
             ("Former", "Remove it", "2026-03-11T12:00:01Z", True),
-            ("Root", "Rotate the root", "2036-02-17T11:55:00Z", False),
+            ("Root", "To replace the root, run", "2036-02-17T11:55:00Z", False),
         ]
         crossed, former, active = node.authority.expiries
         old, new = former.subject.removeprefix("Former root "), active.subject.removeprefix("Root ")

@@ -18,6 +18,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.lifecycle import EXPIRED_AT_ONCE
 from tests.testkit.builders.fleets import with_fleet
 from tests.testkit.doubles.fakes import FakeLog, settle
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import (
     DAY,
     Node,
@@ -117,11 +118,11 @@ async def test_a_failing_cleanup_does_not_delay_other_maintenance() -> None:
         assert pending(node) == 1
         assert node.state.ledger.leaf_count == 0
         assert len(listed(node)) == 1
-        assert [code for code, _ in node.authority.degraded] == ["CleanupOwed"]
+        assert list(degraded(node.authority)) == ["CleanupOwed"]
         node.control.failures.clear()
         await node.clock.advance(600)
         assert pending(node) == 0
-        assert node.authority.degraded == ()
+        assert degraded(node.authority) == {}
 
 
 async def test_a_cleanup_also_follows_a_rotation_back() -> None:
@@ -240,7 +241,7 @@ class TestAutoRotate:
             await node.clock.advance(DAY + 4 * HOUR)
             attempts = len(node.log.applied(AbortChange))
             assert 5 < attempts < 12
-            reason = dict(node.authority.degraded)["RotationFailed"]
+            reason = degraded(node.authority)["RotationFailed"]
             assert reason.startswith("the root expires at 2036-02-27T11:55:00Z and could not be rotated: ")
             (root,) = node.authority.expiries
             assert (root.automatic, root.problem) == (True, reason)
@@ -249,7 +250,7 @@ class TestAutoRotate:
             node.control.failures.clear()
             await node.clock.advance(HOUR)
             assert len(node.log.applied(ActivateRoot)) == 2
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}
 
     @pytest.mark.slow
     async def test_a_rotation_without_cross_signing_is_not_repeated(self) -> None:
@@ -268,7 +269,7 @@ class TestAutoRotate:
         async with leading_node(initial_configuration(auto_rotate=True, rotation_period="24h")) as node:
             node.control.failures["prepare"] = ProviderUnavailable("asleep")
             await node.clock.advance(2 * DAY)
-            assert "RotationFailed" in dict(node.authority.degraded)
+            assert "RotationFailed" in degraded(node.authority)
             node.log.step_down()
             await settle()
-            assert node.authority.degraded == ()
+            assert degraded(node.authority) == {}

@@ -9,33 +9,38 @@ from caserver.server.state.views.lifecycle import listed_until
 from tests.testkit.builders.vault_configs import VAULT
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root
 from tests.testkit.rigs.third_provider import CONFIG, accepted_by, with_device
 
 
 async def jump(node, seconds):
     node.clock.set_wall(seconds)
-    assert [code for code, _ in node.authority.degraded] == ["ClockSkew"]
+    assert list(degraded(node.authority)) == ["ClockSkew"]
     await node.clock.advance(70)
 
 
 async def advice_after(node, change, code="CANotYetValid"):
-    """Make a change while the clock is ahead, and return the command that health names afterwards."""
+    """Make a change while the clock is ahead, and return the advice that health names afterwards."""
     await jump(node, 3 * DAY)
     await change
     await jump(node, -3 * DAY)
-    return dict(node.authority.degraded)[code].partition("run: caserver ")[2]
+    return degraded(node.authority)[code].partition("the clocks of the servers are right; then ")[2]
 
 
 async def is_repaired(node):
-    return not node.authority.degraded and await accepted_by(node, active(node))
+    return not degraded(node.authority) and await accepted_by(node, active(node))
 
 
 @pytest.mark.parametrize(
     ("change", "command", "repair"),
     [
-        (RotateRoot(), "rotate undo", UndoRotation()),
-        (DistrustRoot(root_id=""), "rotate -force-without-cross-signing", RotateRoot(without_cross_signing=True)),
+        (RotateRoot(), "run: caserver rotate undo", UndoRotation()),
+        (
+            DistrustRoot(root_id=""),
+            "run: caserver rotate -force-without-cross-signing",
+            RotateRoot(without_cross_signing=True),
+        ),
     ],
 )
 async def test_a_root_from_the_future(change, command, repair):
@@ -49,7 +54,7 @@ async def test_an_intermediate_from_the_future():
     async with with_device() as (node, _, _):
         assert (
             await advice_after(node, node.execute(Caller(request_id="a"), RenewIntermediate()))
-            == "roots renew-intermediate"
+            == "run: caserver roots renew-intermediate"
         )
         await node.execute(Caller(request_id="b"), RenewIntermediate())
         assert await is_repaired(node)
@@ -58,7 +63,9 @@ async def test_an_intermediate_from_the_future():
 async def test_a_root_from_the_future_at_a_provider():
     async with with_device() as (node, _, _):
         advice = await advice_after(node, node.configure({**CONFIG, "Slot": "two"}, provider="device"))
-        assert advice == "config replace -config-file=FILE"
+        assert advice.startswith(
+            "make a valid root the default issuer of the provider; then run: caserver rotate -force"
+        )
         await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
         assert await is_repaired(node)
 
@@ -66,7 +73,10 @@ async def test_a_root_from_the_future_at_a_provider():
 async def test_a_valid_root_that_was_activated_in_the_future():
     async with leading_node() as node:
         former, own = active(node), operator_root("ec-384")
-        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "rotate undo; then repeat the change"
+        assert (
+            await advice_after(node, node.configure(own), "RotatedInFuture")
+            == "run `caserver rotate undo`; then repeat the change"
+        )
         assert not await accepted_by(node, former)
         await node.change(UndoRotation())
         await node.configure(own)
@@ -81,7 +91,7 @@ async def test_a_rotation_and_its_undo_in_the_future():
         await node.change(UndoRotation())
 
     async with leading_node() as node:
-        assert await advice_after(node, there_and_back(), "RotatedInFuture") == "rotate"
+        assert await advice_after(node, there_and_back(), "RotatedInFuture") == "run: caserver rotate"
         await node.change(RotateRoot())
         assert await is_repaired(node)
         assert max(listed_until(node.state, epoch_seconds(node.clock)).values()) == active(node).activated_at + 10 * DAY
@@ -94,7 +104,7 @@ async def test_an_early_activation_is_reported_as_long_as_its_link_is_not_valid(
         await jump(node, ahead)
         await node.configure(own)
         await jump(node, -ahead)
-        assert ("RotatedInFuture" in dict(node.authority.degraded)) == is_reported
+        assert ("RotatedInFuture" in degraded(node.authority)) == is_reported
         assert await accepted_by(node, former) != is_reported
 
 
@@ -103,7 +113,9 @@ async def test_an_own_root_that_replaced_vault_in_the_future_is_not_given_up():
     async with leading_node(clock=clock, server=FakeVault(clock)) as node:
         await node.configure(VAULT, provider="vault")
         former, own = active(node), operator_root("ec-384")
-        assert await advice_after(node, node.configure(own), "RotatedInFuture") == "config replace -config-file=FILE"
+        assert (await advice_after(node, node.configure(own), "RotatedInFuture")).startswith(
+            "to change to the former or another root"
+        )
         await node.configure(VAULT, provider="vault")
         await node.configure(own)
         assert await is_repaired(node)

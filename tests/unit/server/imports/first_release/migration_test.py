@@ -82,7 +82,7 @@ def test_the_first_election_names_the_server_that_it_waits_for():
 
     assert lab.leaders() == []
     assert re.search(
-        r"missing: b \(it has the most recent state\).*recover export", lab["a"].engine.leadership().obstacle
+        r"missing: b \(it has the most recent state\).*lost-majority", lab["a"].engine.leadership().obstacle.text
     )
 
 
@@ -94,8 +94,8 @@ def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
     lab.run(3)
 
     for name in "abc":
-        obstacle = lab[name].engine.leadership().obstacle
-        assert "recover export" in obstacle
+        obstacle = lab[name].engine.leadership().obstacle.text
+        assert "caserver help lost-majority" in obstacle
         assert "empty" not in obstacle.replace("(empty)", "")
 
 

@@ -1,0 +1,45 @@
+"""Turns a fault into a finding, with the remedy that fits the whole cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from caserver.health.codes import finding, usual_remedy
+from caserver.health.facts import Facts
+from caserver.health.faults import Fault
+from caserver.pki.checks import Check
+from caserver.remedies import Remedy, run, runbook
+
+CA = "CA"
+HERE = "this server"
+
+
+def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
+    """Return the finding for a fault that ``server`` has reported."""
+    remedy = _with_precautions(fault, fault.remedy or usual_remedy(fault.code, server), facts)
+    return finding(fault.code, name, f"{fault.code}: {fault.reason}", remedy, lasted=fault.lasted)
+
+
+def _with_precautions(fault: Fault, remedy: Remedy, facts: Facts) -> Remedy:
+    """A withdrawal breaks the services that still have the root. Only the census knows them, and no single fault."""
+    if fault.code != "RootDistrusted" or not fault.subject:
+        return remedy
+    plan = run("roots withdraw -dry-run", fault.subject, to="see which services would break").then(remedy)
+    is_early = facts.holders is not None and facts.holders["HoldersBehind"]
+    return run("holders -wait", to="wait until all services have the new root").then(plan) if is_early else plan
+
+
+def plain_among_sealed(seals: Mapping[str, bool | None]) -> list[Fault]:
+    """Name each server that was left out when the others were sealed: its disk is still the whole CA. None is unknown."""
+    sealed = min((name for name, each in seals.items() if each), default="")
+    return [
+        Fault(
+            "SecretNotSealed", f"{name} stores a plain secret, although {sealed} has commands to seal it", _seal(name)
+        )
+        for name, each in sorted(seals.items())
+        if sealed and each is False
+    ]
+
+
+def _seal(server: str) -> Remedy:
+    return runbook("sealed-secret", to=f"seal the secret of {server}")

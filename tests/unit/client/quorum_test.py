@@ -1,0 +1,32 @@
+"""The remedy of a cluster without a leader depends on all servers."""
+
+import pytest
+
+from caserver.health.quorum import Member, no_leader
+
+VOTER, DOWN, EMPTY = (True, False), (False, False), (True, True)
+RECOVERY = "to recover the cluster, follow: caserver help lost-majority"
+
+
+@pytest.mark.parametrize(
+    ("servers", "remedy"),
+    [
+        ((VOTER, VOTER, VOTER), None),
+        ((VOTER, VOTER, DOWN), None),
+        ((VOTER, VOTER, EMPTY), None),
+        ((VOTER, EMPTY, EMPTY), RECOVERY),
+        ((DOWN, EMPTY, EMPTY), RECOVERY),
+        ((VOTER, VOTER, EMPTY, EMPTY), RECOVERY),
+        ((VOTER, VOTER, EMPTY, EMPTY, EMPTY), RECOVERY),
+        ((VOTER, DOWN, EMPTY), f"start n2, or repair the network connection; only if it is lost for good, {RECOVERY}"),
+        (
+            (VOTER, DOWN, DOWN),
+            f"start n2 and n3, or repair the network connection; only if they are lost for good, {RECOVERY}",
+        ),
+        ((EMPTY,), "to start from a backup, follow: caserver help restore"),
+    ],
+)
+def test_the_recovery_comes_first_only_if_no_start_can_bring_a_majority(servers, remedy):
+    fault = no_leader([Member(f"n{number}", *server) for number, server in enumerate(servers, 1)])
+
+    assert (fault.remedy and str(fault.remedy)) == remedy
