@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Self
 
-from caserver.remedies import Remedy
+from caserver.remedies import Remedy, outside, run
 
 
 class ErrorCode(StrEnum):
@@ -224,6 +224,12 @@ class NotInitialized(Unavailable):
     """The CA has no active root yet."""
 
     code = ErrorCode.NOT_INITIALIZED
+
+    @classmethod
+    def yet(cls, detail: str = "the CA is not initialized yet") -> Self:
+        """Return the error with its remedy. Waiting alone does not end it if the configuration is wrong."""
+        again = outside("try again in a moment")
+        return cls(detail).with_remedy(again.otherwise(run("doctor"), "if that lasts"))
 
 
 class CommitFailed(Unavailable):

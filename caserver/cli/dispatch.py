@@ -13,6 +13,7 @@ from dataclasses import replace
 
 from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.calls.api import CallFailed
+from caserver.cli.calls.own_flags import advising_with
 from caserver.cli.calls.spiffe_ids import with_names
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError
@@ -95,7 +96,8 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
     parsed = replace(parsed, token_variables=row.token_variables(command.words))
     try:
         _require_system(command, parsed)
-        return command.run(with_names(command, parsed, environ), environ) or 0
+        with advising_with(parsed):
+            return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
         complain(f"{exc}\n{usage}")
     except CommandFailed as exc:

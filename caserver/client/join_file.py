@@ -31,5 +31,5 @@ def _read(path: Path, parse: Callable[[str], T]) -> T:
     except ValueError as exc:
         remedy = 'save the whole line "Join:" of `caserver invite` there, without a line break'
         if isinstance(exc, InvalidMachineString):
-            remedy = "save only the output of `caserver invite -method=NAME` there, without a line break"
+            remedy = "save only the output of `caserver invite -method` there, without a line break"
         raise ClientError(f"{path} {exc}", remedy) from None

@@ -36,6 +36,7 @@ from caserver.common.text.fields import Secret
 from caserver.common.text.given_jwt import read_jwt
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.pki.host_proof import make_proof
+from caserver.remedies import run
 
 _RETRY = (1.0, 30.0)  # seconds until the first and the last repetition of a failed login
 _OUTAGE_RETRY = 4.0  # seconds until the last repetition while the servers cannot answer
@@ -133,7 +134,7 @@ class HostLogin:
                     raise
                 _log.warning("keeping the present key of this host: %s", exc)
             else:
-                _log.warning("joined with a new key; %s", former_host_hint("ID"))
+                _log.warning("joined with a new key; %s", former_host_hint())
                 return answer
         try:
             return proofs.send(stored, token if stored.is_for(token) else "")  # a restore may have undone the join
@@ -161,11 +162,12 @@ def host_key(file: Path, entropy: Entropy) -> ec.EllipticCurvePrivateKey:
     return (read_key(file) or plain_key(file, entropy)).key
 
 
-def former_host_hint(host: str) -> str:
+def former_host_hint(host: str = "") -> str:
     """Tell the operator what to do after a machine has joined again. Only they know whether it is a clone."""
+    deletion = run("hosts delete", f"-id={host}") if host else "delete it with `caserver hosts delete`"
     return (
         "a join does not delete the former host, because this machine may be a copy. "
-        f"If it still exists and no other machine uses it, run: caserver hosts delete -id={host}"
+        f"If it still exists and no other machine uses it, {deletion}"
     )
 
 

@@ -356,7 +356,8 @@ def cross_sign(
         raise ProviderRefused(
             f"cannot cross-sign: the root {issuer.subject.rfc4514_string()} is valid until "
             f"{format_time(issuer.not_valid_after_utc)} and the new root until "
-            f"{format_time(target.not_valid_after_utc)}; set ForceWithoutCrossSigning to rotate without it"
+            f"{format_time(target.not_valid_after_utc)}; "
+            "check the clock and both dates; only if the old root has expired, set ForceWithoutCrossSigning to rotate without it"
         )
     builder = (
         x509.CertificateBuilder()

@@ -224,15 +224,13 @@ def check_certificate(
         given = [load_certificate(block) for block in certificates(pem)]
     except WrongForm as exc:
         problem = "there is no readable certificate in PEM" if exc.cause == NO_PEM else exc.cause
-        return [
-            Check("leaf", problem, f"{exc.remedy}; or use the file that this command writes: {_GET_LEAF} SERVICE", now)
-        ]
+        return [Check("leaf", problem, f"{exc.remedy}; or use the file that `caserver cert -cert-out` writes", now)]
     except InvalidConfig:
         given = []
     leaf = next((each for each in given if not _is_ca(each)), None)
     if leaf is None:
         problem = "there are only certificates of CAs, no leaf" if given else "there is no readable certificate in PEM"
-        return [Check("leaf", problem, f"use the file that this command writes: {_GET_LEAF} SERVICE", now)]
+        return [Check("leaf", problem, "use the file that `caserver cert -cert-out` writes", now)]
     checks = [_check_name(leaf, bundle, now)]
     if not checks[0].remedy:
         service = parse_service_uri(uri_sans(leaf)[0]).service

@@ -158,7 +158,7 @@ def _method_listing(methods: list[AuthMethodAnswer]) -> Listing:
         by_name(
             (each["Name"], each["Type"], each.get("Description") or each.get("DisplayName", "")) for each in methods
         ),
-        "There is no auth method. Create one with: caserver auth-methods create NAME -config=@FILE",
+        "There is no auth method. See how to create one with: caserver auth-methods create -h",
         prose=("Description",),
     )
 
@@ -235,8 +235,8 @@ def _list_rules(acl: ACL) -> None:
         return Listing(
             ("Auth Method", "Service", "ID", "Selector"),
             by_name(rows),
-            f"There is no binding rule{' for this auth method' if method else ''}. Create one with: "
-            "caserver binding-rules create -method=NAME -bind-name=SERVICE",
+            f"There is no binding rule{' for this auth method' if method else ''}. See how to create one with: "
+            "caserver binding-rules create -h",
             prose=("Selector",),
         )
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.access.acl import ACL, FORMAT, acl_command
 from caserver.cli.access.texts import PLAIN, labelled
 from caserver.cli.calls import routes
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
@@ -52,9 +53,7 @@ def _bar_name(acl: ACL) -> None:
         raise UsageError("give -host-name alone, as in: caserver barred add -host-name=web-1")
     request: BarRequest = {"HostName": acl.parsed.text("host-name")}
     acl.ask(Action("bar it"), routes.PUT_ACL_BAR, body=request)
-    text = (
-        "`caserver invite -ensure` refuses this name. If its host has valid leaves, run: caserver revoke -service=NAME"
-    )
+    text = "`caserver invite -ensure` refuses this name. If its host has valid leaves, `caserver revoke -service` ends those of each service."
     show_data(acl.parsed, {**request, "Barred": True}, lambda found: f"Barred {found['HostName']}. {text}")
 
 
@@ -71,7 +70,7 @@ def _add_bar(acl: ACL) -> None:
         acl.parsed,
         {**request, "Barred": True},
         lambda found: (
-            f"Barred {found['Value']}. Its leaves stay valid; to end them, run: caserver revoke -service=NAME"
+            f"Barred {found['Value']}. Its leaves stay valid; `caserver revoke -service` ends those of each service."
         ),
     )
 
@@ -103,7 +102,7 @@ def _readmit(acl: ACL) -> None:
     )
     namesakes = (other for other in bars if other is not bar and other["Name"].lower() == bar["Name"].lower())
     if bar.get("IsName") and (left := [other["ID"] for other in namesakes if "ReadmitTime" not in other]):
-        effect = f"A machine with this name is still barred; to end that, too, run: caserver readmit {left[0]}"
+        effect = f"A machine with this name is still barred; to end that, too, run: {with_own_flags(f'caserver readmit {left[0]}')}"
     show_data(
         acl.parsed,
         {"ID": bar["ID"], "Name": _title(bar), "Readmitted": True},

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Literal
 
 from caserver.cli.access.texts import AccessPrinter, labelled
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
@@ -186,7 +187,7 @@ def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bo
             "Presence" if any("Presence" in host for host in hosts) else "Last Contact",
         ),
         [*by_name(failing), *by_name(others)],
-        "No host is connected." if hosts else "There is no host. Invite one with: caserver invite HOST -service=NAME",
+        "No host is connected." if hosts else "There is no host. See how to invite one with: caserver invite -h",
         [*_counts(unlisted), *_unverified(hosts), *_meanings(words)],
         prose=("Services",),
     )
@@ -194,7 +195,8 @@ def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bo
 
 def _counts(unlisted: Counter[str]) -> Iterator[str]:
     if vanished := unlisted["away"]:
-        yield f"Vanished: {counted(vanished, 'ephemeral machine')}. If none still runs: caserver holders dismiss -vanished"
+        dismissal = with_own_flags("caserver holders dismiss -vanished")
+        yield f"Vanished: {counted(vanished, 'ephemeral machine')}. If none still runs: {dismissal}"
     if gone := unlisted["gone"]:
         yield f"Gone: {counted(gone, 'machine')}, shut down or dismissed."
     if unlisted:
@@ -210,4 +212,8 @@ def _unverified(hosts: list[HostAnswer]) -> Iterator[str]:
 
 def _meanings(words: set[str]) -> list[str]:
     notes = [f"{word}: {meaning}" for word, (_, meaning) in _WORDS.items() if meaning and word in words]
-    return [*notes, "For details and remedies, run `caserver hosts read HOST` or `caserver doctor`."] if notes else []
+    return (
+        [*notes, "For details and remedies, run `caserver doctor`, or give a name to `caserver hosts read`."]
+        if notes
+        else []
+    )

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, Collection, acl_command, full_id
 from caserver.cli.access.host_texts import HostPrinter, host_listing, leaf_names
 from caserver.cli.calls import routes
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.frame.names import NAME_MEMBERS, given_names, name_flags
@@ -142,10 +143,11 @@ def delete_host(acl: ACL, host_id: str, printer: HostPrinter) -> None:
         complain("Note: the machine can join again with a JWT. Its former leaves stay valid until they expire.")
         return
     if machine:
-        complain(f"Note: the machine is barred. To let it join again, run: caserver readmit {machine}")
+        readmit = with_own_flags(f"caserver readmit {machine}")
+        complain(f"Note: the machine is barred. To let it join again, run: {readmit}")
     complain(
         "Note: if the host had joined, its leaves stay valid until they expire. If it was stolen, run: "
-        f"caserver revoke -host={host_id}"
+        + with_own_flags(f"caserver revoke -host={host_id}")
     )
 
 
@@ -201,7 +203,7 @@ def prune_hosts(acl: ACL, printer: HostPrinter) -> None:
     if status["Doubt"] and not acl.parsed.switch("force"):
         raise CommandFailed(
             f"Nothing was deleted: {status['Doubt']}\n"
-            "Check the clock, and try again in half an hour. If these hosts are gone for sure, add -force"
+            "Check the clock, and try again in half an hour. Only if these hosts are gone for sure, add -force"
         )
     if is_dry_run:
         return report(f"Would delete {counted}. Nothing was changed")
@@ -223,7 +225,7 @@ COMMANDS = (
     acl_command(
         "hosts delete",
         "Delete a host with its tokens, or end an unused join string. The certificates of the host stay valid until they expire. "
-        "If the host has joined with a JWT, its machine is barred until you run `caserver readmit`. Until then, `invite -ensure` "
+        "If the host has joined with a JWT, its machine is barred until `caserver readmit`. Until then, `invite -ensure` "
         "also refuses the name of any host that had joined.",
         "hosts delete web-1",
         lambda acl: delete_host(acl, selected_id(acl), _PLAIN),

@@ -17,6 +17,7 @@ from caserver.cli.access.hosts import NAME_FLAGS
 from caserver.cli.access.new_secrets import OUT, NewSecret, deliver, undelivered
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import CallFailed
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
 from caserver.cli.frame.names import given_names
@@ -185,7 +186,7 @@ def _show_joined(acl: ACL, answer: InvitationAnswer) -> None:
         outcome = f"It now has: {granted}." if answer["Changed"] else "Nothing has changed."
         complain(
             f"{name} has joined, so it needs no join string. {outcome}\n"
-            f"If its machine has lost its key, first run: caserver hosts delete -name={name} -rejoin"
+            f"If its machine has lost its key, first run: {with_own_flags(f'caserver hosts delete -name={name} -rejoin')}"
         )
 
 
@@ -210,7 +211,7 @@ def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:
     join = public.pop("Join", "")
     name = escaped(host["ID"])
     subject = f"join {'string' if join else 'token'} for the host {name}"
-    message = undelivered(subject, f"Delete it with: caserver hosts delete -id={name}")
+    message = undelivered(subject, "Delete it with: " + with_own_flags(f"caserver hosts delete -id={name}"))
     return NewSecret(host, public, join, message, lambda _, data: _is_join_string(data))
 
 

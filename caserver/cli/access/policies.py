@@ -57,7 +57,7 @@ def _listing(policies: list[PolicyAnswer]) -> Listing:
     return Listing(
         ("Name", "ID", "Description"),
         by_name((each["Name"], ids[each["ID"]], each.get("Description", "")) for each in policies),
-        "There is no policy. Create one with: caserver policies create NAME -rules=@FILE",
+        "There is no policy. See how to create one with: caserver policies create -h",
         prose=("Description",),
     )
 

@@ -15,28 +15,28 @@ _WIDTH = 132  # columns
 # Title, the command that ends or corrects an object, and kinds of rows; the most dangerous first.
 _SECTIONS = (
     ("Management tokens", "caserver tokens replace -delete-others", (MANAGEMENT,)),
-    ("Servers", "caserver cluster remove -id=NAME", ("server",)),
+    ("Servers", "caserver cluster remove", ("server",)),
     (
         "Settings",
         "caserver acl enable, caserver config set, caserver jwt-issuer enable",
         ("mode", "configuration", "issuer"),
     ),
     ("Roots", "caserver revoke -all", ("root",)),
-    ("Partners", "caserver partners add -replace @FILE, or remove", ("partner",)),
-    ("Auth methods", "caserver auth-methods delete -name=NAME", ("auth-method",)),
-    ("Binding rules", "caserver binding-rules delete -id=ID", ("binding-rule",)),
-    ("Policies", "caserver policies delete -id=ID", ("policy",)),
-    ("Other tokens", "caserver tokens delete -id=ID", ("token",)),
+    ("Partners", "caserver partners add -replace, or remove", ("partner",)),
+    ("Auth methods", "caserver auth-methods delete", ("auth-method",)),
+    ("Binding rules", "caserver binding-rules delete", ("binding-rule",)),
+    ("Policies", "caserver policies delete", ("policy",)),
+    ("Other tokens", "caserver tokens delete", ("token",)),
     ("Tokens of logins", "caserver tokens delete-logins, after the other corrections", (LOGINS,)),
-    ("Join tokens", "caserver hosts delete -id=ID", ("join-token",)),
-    ("Hosts", "caserver hosts delete -id=ID", ("host",)),
-    ("Grants", "caserver services unset NAME", ("grant",)),
-    ("Denials", "caserver services allow NAME", ("denial", "bar")),  # only the record of edits names bars
+    ("Join tokens", "caserver hosts delete", ("join-token",)),
+    ("Hosts", "caserver hosts delete", ("host",)),
+    ("Grants", "caserver services unset", ("grant",)),
+    ("Denials", "caserver services allow", ("denial", "bar")),  # only the record of edits names bars
 )
 # The same for objects that are gone, where the command of their section would not undo that.
 _GONE = {
-    "grant": ("Deleted grants", "caserver services set NAME, with the former flags"),
-    "denial": ("Lifted denials", "caserver services deny NAME"),
+    "grant": ("Deleted grants", "caserver services set, with the former flags"),
+    "denial": ("Lifted denials", "caserver services deny"),
     "bar": ("Ended bars", "caserver barred add, with -method or -host-name; or revoke the host that has returned"),
 }
 _JOINED = ("server", LOGINS)  # kinds whose rows share a line

@@ -15,6 +15,7 @@ from caserver.cli.access.new_secrets import NewSecret, deliver, undelivered
 from caserver.cli.access.texts import AccessPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import complain, escaped
@@ -35,7 +36,9 @@ def new_token(
     public = token.copy()
     secret = public.pop("SecretID", "")
     name = escaped(token.get("AccessorID"))
-    message = undelivered(f"token {name}", remedy or f"Delete it with: caserver tokens delete -id={name}")
+    message = undelivered(
+        f"token {name}", remedy or "Delete it with: " + with_own_flags(f"caserver tokens delete -id={name}")
+    )
     return NewSecret(
         token, public, secret, message, lambda path, data: is_superseded(parsed, environ, path, token, data)
     )
@@ -73,7 +76,7 @@ def is_superseded(parsed: Parsed, environ: Mapping[str, str], path: Path, new: T
     if _purpose(former) != _purpose(new):
         return False
     if not (former.get("ExpirationTime") or former.get("AuthMethod")):
-        command = f"caserver tokens delete -id={escaped(former.get('AccessorID'))}"
+        command = with_own_flags(f"caserver tokens delete -id={escaped(former.get('AccessorID'))}")
         complain(f"Note: the former token in {path} stays valid until you run: {command}")
     return True
 

@@ -13,6 +13,7 @@ from caserver.cli.access.policies import full_policy_id
 from caserver.cli.access.texts import PLAIN, AccessPrinter
 from caserver.cli.access.token_files import deliver_token, new_token, token_with_secret
 from caserver.cli.calls import routes
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, ActionByID, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.colour import Colour, paint
@@ -56,7 +57,7 @@ def _listing(acl: ACL, tokens: list[TokenAnswer]) -> Listing:
     return Listing(
         ("ID", "Kind", "Description", "Permissions", "Expires"),
         rows,
-        "There is no token. Create one with: caserver tokens create -policy-name=NAME",
+        "There is no token. See how to create one with: caserver tokens create -h",
         [f"Not shown: {counts}. `caserver tokens -all` lists them."] if counts else [],
         prose=("Description", "Permissions"),
     )
@@ -173,7 +174,7 @@ def _refuse_secret(acl: ACL, given: str) -> None:
     except CommandFailed:
         return
     if token is not None:
-        command = f"caserver tokens delete -id={token.get('AccessorID')}"
+        command = with_own_flags(f"caserver tokens delete -id={token.get('AccessorID')}")
         raise CommandFailed(f"Nothing was deleted: this is the secret of a token, not its accessor ID. Run: {command}")
 
 

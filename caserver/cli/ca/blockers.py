@@ -53,10 +53,9 @@ def ways_past(blockers: Blockers, retry: Retry) -> list[str]:
     if others or blockers["Unknown"]:
         kinds = [counted(others, "other holder" if skippable else "holder")] if others else []
         kinds += ["the unknown holders"] if blockers["Unknown"] else []
-        remedy = "Repair what you can" if others else "Check your services with `caserver doctor -tls`"
         found.append(
-            f"{remedy}. Otherwise only -force gets past {' and '.join(kinds)}.\n{_FORCE_COST}. To accept that, run:\n"
-            + retry.adding("-force")
+            f"First apply the remedies above. Only if you cannot, -force gets past {' and '.join(kinds)}.\n"
+            f"{_FORCE_COST}. To accept that, run:\n" + retry.adding("-force")
         )
     return found
 

@@ -45,7 +45,7 @@ def _shown(cleanup: Cleanup) -> str:
 
 def _forget(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(parsed.arguments) != 1:
-        raise UsageError("name one cleanup: caserver cleanups forget <id>")
+        raise UsageError("name one cleanup by its ID; `caserver cleanups` lists them")
     (cleanup_id,) = parsed.arguments
     api = API(parsed, environ)
     action = Action("abandon the cleanup")

@@ -6,8 +6,8 @@ import shlex
 from typing import NamedTuple
 
 from caserver.cli.calls.api import API_FLAGS
+from caserver.cli.calls.own_flags import flag_words
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.common.text.quoting import printable, without_password
 
 CONTINUE = "caserver revoke -continue"
 
@@ -36,19 +36,4 @@ def next_line(command: str, parsed: Parsed, *kept: str) -> str:
 
 
 def _line(command: str, parsed: Parsed, names: list[str]) -> str:
-    flags = []
-    for name in names:
-        value = parsed.given[name]
-        if isinstance(value, bool):
-            flags += [f"-{name}"] if value else []
-        elif (name, value) != ("format", "text"):
-            values = value if isinstance(value, list) else [value]
-            flags += [f"-{name}={shlex.quote(_shown(name, text))}" for text in values]
-    return " ".join([command, *flags])
-
-
-def _shown(flag: str, value: str) -> str:
-    """Keep secrets out of the output, which often ends in a log."""
-    if flag == "token" and value:
-        return "TOKEN"
-    return printable(without_password(value) if flag == "http-addr" else value)
+    return " ".join([command, *flag_words(parsed, names)])

@@ -124,7 +124,7 @@ def _own_intermediates(root: Root) -> list[str]:
 def get_leaf(parsed: Parsed, environ: Mapping[str, str], *, tell: Callable[[str], None] = say) -> None:
     """Get the leaf and the key of a service."""
     if len(parsed.arguments) != 1:
-        raise UsageError("name one service: caserver cert <service>")
+        raise UsageError("name one service, as in: caserver cert web")
     route = routes.GET_AGENT_CA_LEAF_BY_SERVICE.of(parsed.arguments[0])
     answer = API(parsed, environ).send(Action("get the leaf certificate"), route)
     leaf = route.decode(answer)

@@ -101,7 +101,7 @@ def _columns(grants: Sequence[ServiceGrant]) -> tuple[tuple[str, ...], list[tupl
 
 
 def _listing(document: ServiceGrants) -> Listing:
-    empty = "No service has names or a lifetime of its own. Grant them with: caserver services set SERVICE -dns=NAME"
+    empty = "No service has names or a lifetime of its own. See how to grant them with: caserver services set -h"
     headings, rows = _columns(document["Services"])
     return Listing(headings, by_name(rows), empty)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holders import Rotation, shared_remedy
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, table
 from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
@@ -22,7 +23,7 @@ _COMMANDS_MAX = 10  # below one remedy
 _FAILED_BEFORE = (
     "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
 )
-_VANISHED = "ephemeral machines are out of contact; only if they no longer run, run: caserver holders dismiss -vanished"
+_VANISHED = "ephemeral machines are out of contact; only if they no longer run, run: "
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
     "have our present trust bundle. See: caserver partners"
@@ -137,7 +138,7 @@ def _paragraphs(
             remedies.append((f"after {holder['LastFailure']}", _FAILED_BEFORE))
     if vanished:
         rows.append(["-", vanished_text(vanished), "Vanished", "away"])
-        remedies.append(("Vanished", _VANISHED))
+        remedies.append(("Vanished", _VANISHED + with_own_flags("caserver holders dismiss -vanished")))
     text = table([row if remedies else row[:2] for row in rows]).rstrip()
     if (more := total - vanished - len(holders)) > 0:
         text += f"\nand {more} more"
@@ -148,7 +149,9 @@ def _remedies(holders: Sequence[Straggler]) -> Iterator[tuple[str, str]]:
     """Yield each reason with its problem and remedy. Holders that share the words get one command each."""
     commands = defaultdict[tuple[str, str], list[str]](list)
     for holder in holders:
-        commands[holder["Reason"], f"{holder['Problem']}; {shared_remedy(holder)}"].append(holder.get("Command", ""))
+        command = holder.get("Command", "")
+        words = f"{holder['Problem']}; {shared_remedy(holder)}"
+        commands[holder["Reason"], words].append(command and with_own_flags(command))
     for (reason, words), found in commands.items():
         lines = [*dict.fromkeys(found)]
         if (more := len(lines) - _COMMANDS_MAX) > 0:

@@ -125,7 +125,7 @@ def _listing(partners: list[Partner], now: datetime | None) -> Listing:
     return Listing(
         ("Trust Domain", "Services", "State", "Fetched", "Trusts Us"),
         by_name(rows),
-        "There is no partner. Add one with: caserver partners add -service=NAME @FILE",
+        "There is no partner. See how to add one with: caserver partners add -h",
         [*errors, "`caserver partners -detailed` shows addresses and fingerprints."] if partners else [],
         prose=("Services",),
     )

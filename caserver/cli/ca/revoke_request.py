@@ -23,13 +23,13 @@ _NOT_WITH_HOLD = (
     "dry-run",
 )
 _FORMS = """\
-Say what was stolen. Nothing has changed.
+Say what was stolen. Nothing has changed. Give its name or ID to one of these flags:
 
-  caserver revoke -host=NAME        a host; `caserver hosts` lists the names
-  caserver revoke -service=NAME     only the private key of a service; its hosts keep working
-  caserver revoke -accessor-id=ID   a token; `caserver tokens` lists the IDs
+  -host          a host; `caserver hosts` lists the names
+  -service       only the private key of a service; its hosts keep working
+  -accessor-id   a token; `caserver tokens` lists the IDs
 
-Each form replaces the root CA, so that services refuse the stolen leaves. Add -dry-run to see the plan first.
+Each flag replaces the root CA, so that services refuse the stolen leaves. Add -dry-run to see the plan first.
 If the keys of the CA itself were stolen, use -all. For an unfinished revocation, use -continue."""
 
 

@@ -151,10 +151,7 @@ class RevocationPrinter:
     def _manual_steps(self, report: RevocationStatus, again: str, retry: Retry) -> str:
         lines = ["Repair these holders (caserver help host-problem). Then run:", again] if report["Behind"] else []
         if any(holder.get("HostID") for holder in report["Behind"]):
-            lines += [
-                "If one of these hosts is lost or stolen, revoke it, too:",
-                "  caserver revoke -host=NAME",
-            ]
+            lines.append("If one of these hosts is lost or stolen, give its name to `caserver revoke -host`, too.")
         if any(holder.get("Reason") == "NoNewLeaf" for holder in report["Behind"]):
             lines.append(
                 "If you fetched one of these leaves with `caserver cert` or `sign`, repeat that command first."

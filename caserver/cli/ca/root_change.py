@@ -106,7 +106,7 @@ def _distrust(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) 
 
 def _withdraw(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) -> int:
     if len(parsed.arguments) != 1:
-        raise UsageError("name one root: caserver roots withdraw <root>")
+        raise UsageError("name one root by its ID; `caserver roots` lists them")
     root = parsed.arguments[0]
     change = Change.parse(parsed, routes.PUT_CA_WITHDRAW, root=root)
     if not (change.is_plan or parsed.switch(_NOW.name)):

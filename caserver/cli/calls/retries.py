@@ -41,7 +41,7 @@ def persistently(
             if attempt == OUTAGE_MAX:
                 raise CommandFailed(f"{exc}\n{advice}") from exc
             if attempt == 1:
-                complain(str(exc).partition("\n")[0] + "\nTrying again until a leader answers.")
+                complain(str(exc).partition("\n")[0] + f"\nTrying again for up to {OUTAGE_MAX} s.")
         pause(1)
     raise AssertionError("unreachable: the last attempt returns or raises")
 

@@ -35,7 +35,7 @@ def _call(api: API, action: Action, route: Endpoint[UpgradeStatus, Never], query
             raise NoLevels(
                 action,
                 f"this server has no {route.path}, so its release is older than 0.2.0\n"
-                "Upgrade it, or ask an upgraded server: -http-addr=ADDRESS",
+                "Upgrade it, or give the address of an upgraded server to -http-addr",
             ) from exc
         raise
 

@@ -88,7 +88,7 @@ def new_opener() -> Opener:
 def import_remedy(directory: Path) -> str:
     """Return how a folder gets the secret of its running cluster."""
     command = f"caserver secret import -dir={shlex.quote(str(directory))} -"
-    return f"take the secret from a server: ssh root@SERVER cat {places.SECRET} | {command}"
+    return f"take the secret from a server: pipe its file {places.SECRET}, as from ssh, into `{command}`"
 
 
 def to_plain(lines: Iterable[Secret], sealing: Sealing | None, source: object) -> tuple[Secret, ...]:
@@ -191,6 +191,6 @@ class Folder:
             return import_remedy(self.directory)
         flag = f"-dir={shlex.quote(str(self.directory))}"
         return (
-            f"take it from a plain copy: caserver secret import {flag} COPY/{FORMER}; or enable its version of the sealing "
-            f"key again, and run caserver secret seal {flag}. Otherwise its backups are lost: move its line out of the file"
+            f"give the file {FORMER} of a plain copy to `caserver secret import {flag}`; or enable its version of the sealing "
+            f"key again, and run `caserver secret seal {flag}`. Otherwise its backups are lost: move its line out of the file"
         )

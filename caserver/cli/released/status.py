@@ -99,7 +99,7 @@ def status_text(document: CAStatus, now: datetime | None, revocation: Revocation
     if ends := next((root.get("ChainEndsAt") for root in document["Roots"] if root["Active"]), None):
         lines.append(f"Intermediate  {left(ends, now)} left")
     if document.get("CSRWaits"):
-        lines.append("CSR           waits for: caserver roots install-chain FILE")
+        lines.append("CSR           waits for its certificate, which `caserver roots install-chain` takes")
     if revocation and revocation["Finishes"]:
         lines += [f"{title:14}{text}" for title, text in revocation_facts(revocation)]
     elif document.get("Revoking"):

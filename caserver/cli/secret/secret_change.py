@@ -213,8 +213,8 @@ class _Change:
         if len(nodes) != len(self._parsed.arguments):
             names = printable(", ".join(each["Node"] for each in nodes))
             raise CommandFailed(
-                f"The servers are {names}; give one SSH destination for each. Remove a stolen, lost or unknown server "
-                f"first: caserver cluster remove -id=NAME"
+                f"The servers are {names}; give one SSH destination for each. First remove a stolen, lost or "
+                "unknown server with `caserver cluster remove`."
             )
         self._held = {key for node in nodes for key in node["Keys"]}
         self._check_files()

@@ -261,7 +261,7 @@ def _report(
         else:
             narrate(
                 parsed,
-                "A secret that was plain may survive on the disk. When all is sealed, run `caserver secret change`.\n"
+                "A secret that was plain may survive on the disk. When all is sealed, replace it with `caserver secret change`.\n"
                 "Then run `caserver rotate`, because that secret also opens the key of the present root CA.",
             )
     else:

@@ -33,9 +33,7 @@ def machine_settings(
         )
     wanted = _wanted(parsed, has_string=given is not None)
     if wanted and not given and present.get("join_file") != MACHINE_STRING:
-        raise UsageError(
-            "-jwt-command, -jwt-file and -ephemeral need a machine string, from `caserver invite -method=NAME`"
-        )
+        raise UsageError("-jwt-command, -jwt-file and -ephemeral need a machine string, from `caserver invite -method`")
     if given and not any(each in wanted or each in present for each in _SOURCES):
         raise UsageError("a machine string needs -jwt-command or -jwt-file; see `caserver help machines`")
     if re.match("/(var/)?tmp/", str(wanted.get("jwt_file"))):

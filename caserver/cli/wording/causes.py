@@ -47,6 +47,9 @@ _REFUSALS = {
         f"To send the management token, {_ADMIN_SHELL}.\n"
         "For another token, set CASERVER_HTTP_TOKEN_FILE or give -token-file."
     ),
+    ErrorCode.ACL_DISABLED: (
+        "ACL support disabled\nTokens, policies and hosts need ACLs. To turn them on, follow: caserver help access-control"
+    ),
     ErrorCode.MISSING_PERMISSION: "your token ({accessor:.8}) lacks the permission '{permission}'{on_name}",
 }
 

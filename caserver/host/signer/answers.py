@@ -244,7 +244,10 @@ class Answers:
         if error.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             await self._failed(waiting, error.text)
         elif error.status == HTTPStatus.TOO_MANY_REQUESTS:
-            await self._delayed(waiting, "the servers sign at their limit; wait, or raise CSRMaxPerSecond")
+            await self._delayed(
+                waiting,
+                "the servers sign at their limit; the signer tries again by itself; if that lasts, raise CSRMaxPerSecond",
+            )
         else:
             self._dependencies.servers.note_refusal(error)
             await self._refused(waiting, f"the servers refuse its leaf: {error.text}")

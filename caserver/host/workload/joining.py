@@ -42,6 +42,7 @@ from caserver.errors import ErrorCode
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost, leaf_hashes
 from caserver.host.workload.settings import Settings
 from caserver.pki.ca_list import fingerprint
+from caserver.remedies import run
 
 _JOINED = "joined.json"
 _HOST = "X-Caserver-Host"
@@ -145,7 +146,7 @@ def _require_all_services(source: str, given: JoinString, wanted: Settings) -> N
     """Refuse a join string that lacks a service of this host. It replaces the former one, so that service would lose its leaves."""
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
-        remedy = f"name all services of this host: caserver invite -service={' -service='.join(services)}"
+        remedy = str(run("invite", *(f"-service={name}" for name in services), to="name all services of this host"))
         raise ClientError(f"{source} does not allow {', '.join(missing)}, and it would replace any former one", remedy)
 
 

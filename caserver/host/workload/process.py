@@ -523,7 +523,7 @@ def warn_of_single_run(settings: Settings) -> None:
             _log.warning(
                 "the program is not checked, because -once has no command that loads the new files",
                 service=workload.service,
-                remedy="set exec, or reload the program and run `caserver doctor -tls=HOST:PORT`",
+                remedy="set exec, or reload the program and give its address to `caserver doctor -tls`",
             )
 
 

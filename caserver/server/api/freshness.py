@@ -90,7 +90,7 @@ async def initialized(node: NodeView, call: Call) -> CAState:
         try:
             await within(node.clock, node.settings().rpc_hold_timeout, node.log.changed(bundle_exists, False))
         except TimeoutError as exc:
-            raise NotInitialized("the CA has no active root yet; see /v1/status/ready for the reason") from exc
+            raise NotInitialized.yet("the CA has no active root yet") from exc
         state = node.log.state
     return state
 

@@ -18,7 +18,7 @@ from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
 
-_NO_ROOT = "the CA has no active root yet; try again in a moment"
+_NO_ROOT = "the CA has no active root yet"
 
 
 class Issuer(Struct, frozen=True):
@@ -50,7 +50,7 @@ class CAKeys:
         """Return the issuer in use. NotInitialized without a root; ProviderUnavailable if its key does not open."""
         root = state.active_root
         if root is None or state.configuration is None:
-            raise NotInitialized(_NO_ROOT)
+            raise NotInitialized.yet(_NO_ROOT)
         version = (root.id, state.ca_epoch, state.configuration.modify_index)
         if self._cached is None or self._cached[0] != version:
             self._cached = (version, self.open_issuer(state))
@@ -60,7 +60,7 @@ class CAKeys:
         """Like ``issuer``, but open the key anew and do not keep it. A follower proves with this that it could sign."""
         root = state.active_root
         if root is None or state.configuration is None or state.trust_domain is None:
-            raise NotInitialized(_NO_ROOT)
+            raise NotInitialized.yet(_NO_ROOT)
         try:
             return self._open(state, root, state.configuration.stored, state.trust_domain)
         except Corrupt as exc:

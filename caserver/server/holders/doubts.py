@@ -36,6 +36,6 @@ class Doubts(Struct):
             reasons.append(
                 "some leaves have no record of their holders, as after a server failure; the log names only the senders "
                 f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on; if no program uses such a leaf, as after `caserver cert`, "
-                f"run: caserver holders dismiss '{UNKNOWN.text}'"
+                f"run `caserver holders dismiss '{UNKNOWN.text}'`"
             )
         return reasons

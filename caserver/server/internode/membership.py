@@ -197,7 +197,7 @@ class Membership:
                 f"the cluster is at level {hello.cluster_level}, which this server does not know: upgrade this server"
             )
         elif hello.protocol == 1:
-            cause = f"it speaks protocol 1: stop it, upgrade it and run `caserver migrate` there, to {same}"
+            cause = f"it speaks protocol 1: stop it, upgrade it and convert its data with `caserver migrate`, to {same}"
         elif hello.protocol != _protocol(hello.cluster_level):
             cause = f"it speaks protocol {hello.protocol}, this server {_protocol(hello.cluster_level)}: {same}"
         elif hello.level < self.cluster_level:

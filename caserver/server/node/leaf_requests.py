@@ -219,7 +219,7 @@ class LeafRequests:
         try:
             known = await within(self._clock, self._hold_timeout, self._log.changed(trust_domain, None))
         except TimeoutError as exc:
-            raise NotInitialized("this cluster has no trust domain yet; see /v1/status/ready for the reason") from exc
+            raise NotInitialized.yet("this cluster has no trust domain yet") from exc
         if known is None:
             raise NotInitialized("this cluster has no trust domain yet")
         return known

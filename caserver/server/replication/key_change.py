@@ -210,7 +210,7 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[Note, ...]:
     joined = sum(each.is_present for each in state.acl.hosts.values())
     files = Note(
         NoteCode.REPLACE_HTTPS_CA,
-        "Replace every copy of the HTTPS CA now, and again after the removal: caserver cluster https-ca -out=FILE. "
+        "Replace every copy of the HTTPS CA now, and again after the removal; `caserver cluster https-ca -out` writes one. "
         "Copies are in admin.env (CONSUL_CACERT), in ca_file of workload agents and Python programs, and in Prometheus, "
         "proxies and browsers.",
     )

@@ -29,7 +29,7 @@ function summary(next) {
 }
 
 /** The API words each action as an order, also if nobody has to follow it. */
-const action = ({ Action, Automatic }) => (Automatic ? `caserver will ${Action.charAt(0).toLowerCase()}${Action.slice(1)}` : Action);
+const action = ({ Action, Automatic }) => (Automatic ? 'caserver will ' + Action.charAt(0).toLowerCase() + Action.slice(1) : Action);
 
 function row(event) {
   const act = Date.parse(event.ActAt), end = Date.parse(event.ExpiresAt);

@@ -81,7 +81,7 @@ def test_a_login_names_the_token_that_it_could_not_write(tmp_path, capsys):
         assert main(["login", *flags, f"-http-addr={server.address}"], {}) == 1
 
     err = capsys.readouterr().err
-    assert f"tokens delete -id={ID}\nError writing the token to /dev/full" in err
+    assert f"tokens delete -id={ID} -http-addr={server.address}\nError writing the token to /dev/full" in err
     assert SECRET not in err
 
 

@@ -335,7 +335,7 @@ async def test_review_translates_its_headings_but_not_the_text_of_users(capsys: 
         out, _ = await run(world, capsys, "review")
 
     assert '"CONSUL_CACERT, acl host list"' in " ".join(out.split())
-    assert "(caserver tokens delete -id=ID)" in out
+    assert "(caserver tokens delete)" in out
 
 
 def test_only_the_parentheses_of_the_status_are_removed_from_an_error() -> None:

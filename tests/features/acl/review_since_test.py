@@ -144,8 +144,8 @@ async def test_new_objects_are_called_new_and_each_heading_undoes_its_rows(net, 
     assert [change for (kind, _), change in found.items() if kind in ("auth-method", "binding-rule")] == ["new"] * 2
     assert found["grant", "db"] == "new"
     for command, row in (
-        ("services deny NAME", "gone +old"),
-        ("services set NAME", "gone +pay"),
+        ("services deny", "gone +old"),
+        ("services set", "gone +pay"),
         ("delete-logins", "new +1 "),
     ):
         assert re.search(rf"{command}.*\)\n  {row}", text), text

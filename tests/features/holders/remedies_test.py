@@ -1,11 +1,15 @@
 """The remedy of a holder fits the evidence, and its command works when it is typed."""
 
+import asyncio
 import json
 import re
+import shlex
 
 import pytest
 
+from caserver.cli import main
 from tests.testkit.api import checked_fleet, machines
+from tests.testkit.api.acl_world import MASTER
 from tests.testkit.api.led_fleet import QUIET
 from tests.testkit.cli import at_leader
 
@@ -75,4 +79,29 @@ async def test_a_denied_service_is_allowed_only_on_a_condition(fleet, run):
 
     assert remedy.startswith("remove the service from its agent; only if ")
     assert await type_commands(run, remedy, "services allow") == 1
+    assert await remedies(run) == []
+
+
+@pytest.mark.parametrize("given", ["web on token", "127.0.0.1"])
+async def test_a_part_of_a_name_dismisses_nothing_but_leads_to_the_command(fleet, run, given):
+    await run("cert web")
+    await fleet.pass_time(QUIET)
+
+    refusal = await run(f"holders dismiss '{given}'", 1)
+
+    assert len(await remedies(run)) == 1
+    assert await type_commands(run, refusal, "holders dismiss") == 1
+    assert await remedies(run) == []
+
+
+async def test_a_printed_command_reaches_the_servers_by_the_flags_of_the_user(fleet, run, capsys, tmp_path):
+    await fleet.stop(await fleet.checked("web-1"))
+    (file := tmp_path / "my token").write_text(MASTER)
+    elsewhere = {"CASERVER_HTTP_ADDR": f"unix://{tmp_path}/no-server"}
+    flags = [f"-http-addr={at_leader.address(fleet.world)}", f"-token-file={file}"]
+    assert await asyncio.to_thread(main, ["holders", *flags], elsewhere) == 0
+
+    (line,) = re.findall("run: caserver (.*)", capsys.readouterr().out)
+
+    assert await asyncio.to_thread(main, shlex.split(line), elsewhere) == 0
     assert await remedies(run) == []

@@ -318,10 +318,10 @@ async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(wo
     await joined(world, "web-1")
     assert "first run: caserver revoke -host=" in await run("barred add -host-name=web-1", 1)
     await restore(world, earlier)
-    assert "caserver barred add -host-name=NAME" in await run("revoke -host=web-1", 1)
+    advised = (await run("revoke -host=WEB-1", 1)).rpartition("run: caserver ")[2]
 
     for _ in range(2):  # also after a readmission
-        await run("barred add -host-name=WEB-1")
+        await run(advised)
         assert await is_barred(world)
         assert read(await get(world, "/v1/acl/bars")) == []
         await run("readmit web-1")

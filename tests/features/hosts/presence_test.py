@@ -1,5 +1,7 @@
 """What the commands say about the presence of hosts."""
 
+import re
+
 import pytest
 
 from caserver.health.cluster import check_hosts
@@ -32,7 +34,7 @@ def test_only_a_connected_host_is_ok_and_machines_that_end_by_themselves_are_cou
         "off     20000000  web       -        away for 3m",
         "old     30000000  web       -        gone",
     ]
-    assert notes.splitlines()[:2] == [
+    assert re.sub(r" -http-addr=\S+", "", notes).splitlines()[:2] == [
         "Vanished: 2 ephemeral machines. If none still runs: caserver holders dismiss -vanished",
         "Gone: 1 machine, shut down or dismissed.",
     ]

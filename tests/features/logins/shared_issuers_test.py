@@ -32,7 +32,9 @@ def members(**changes):
 @pytest.mark.parametrize(("claim", "send"), [("", log_in), ("run_id", join)])
 async def test_an_open_rule_works_and_is_named_until_it_is_corrected(world, run, write, claim, send):
     assert await write("create cloud", **members(MachineClaim=claim)) == []
-    created = await run('binding-rules create -method=cloud -bind-name=web -selector=value.ref=="refs/heads/main"')
+    created = await run(
+        """binding-rules create -method=cloud -bind-name=web -selector='value.ref=="refs/heads/main"'"""
+    )
     (rule_id,) = world.leader_log.state.acl.binding_rules
     updated = await run(f"binding-rules update {rule_id} -description=deploy")
 

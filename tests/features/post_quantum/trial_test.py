@@ -138,7 +138,7 @@ async def test_an_unchecked_service_needs_the_flag(fleet, prepare, verdict, reas
     assert (refused.status, fleet.state.active_root.key_type) == (400, "ec")
     assert "unchecked  db on host db-1" in refused.text
     assert reason in refused.text
-    assert "`caserver doctor -tls=HOST:PORT -trial=mldsa-65`, then add -allow-unchecked" in refused.text
+    assert "`caserver doctor -trial=mldsa-65 -tls`; then add -allow-unchecked" in refused.text
 
     plan = read(await configure(fleet, MLDSA, "allow-unchecked", {"db": verdict}))
     assert [each["Service"] for each in plan["Trial"]["Unchecked"]] == ["db"]

@@ -127,7 +127,7 @@ def test_a_plan_has_the_line_that_gets_past_its_blockers(server, capsys, blocker
     assert revoke(server, "-host=it's $mine", "-dry-run", "-settle=1m", "-token=secret") == 0
 
     lines = [shlex.split(line) for line in capsys.readouterr().out.splitlines() if line.startswith("  caserver")]
-    assert lines == [["caserver", "revoke", "-host=it's $mine", "-settle=1m", "-token=TOKEN", flag] for flag in flags]
+    assert lines == [["caserver", "revoke", "-host=it's $mine", "-settle=1m", flag] for flag in flags]
 
 
 def test_failing_holders_come_first_and_vanished_ones_share_a_line(server, capsys):

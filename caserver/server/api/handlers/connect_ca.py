@@ -286,7 +286,7 @@ async def get_configuration(node: NodeView, call: Call) -> Reply:
     if state.configuration is None:  # it exists before the first root does
         state = await initialized(node, call)
     if state.configuration is None:
-        raise NotInitialized("the CA is not configured yet; see /v1/status/ready for the reason")
+        raise NotInitialized.yet("the CA is not configured yet")
     return json_reply(node, call, Configuration.of(state.configuration, level=state.level))
 
 

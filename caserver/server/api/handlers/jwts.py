@@ -143,7 +143,7 @@ async def get_discovery(node: NodeView, call: Call) -> Reply:
     check_ca(node, call)
     issuer = (await fresh_state(node, call)).jwt
     if not issuer or issuer.settings is None or not issuer.settings.url:
-        raise NotFound("there is no issuer URL; to set one, run: caserver jwt-issuer enable -url=URL")
+        raise NotFound("there is no issuer URL; `caserver jwt-issuer enable -url` sets one")
     url = issuer.settings.url
     # Both, because verifiers read this only once, and the algorithm may change.
     return json_reply(node, call, Discovery(url, url.rstrip("/") + KEYS_PATH, ("ES256", "RS256")), _CACHED)

@@ -34,7 +34,7 @@ async def get_machine_string(node: NodeView, call: Call) -> Reply:
         raise Conflict("this server has no HTTPS, so a machine could not verify it; set tls { auto = true } there")
     missing = Note(
         NoteCode.NO_BINDING_RULE,
-        f"no machine can join yet; run: caserver binding-rules create -method={method.name} -bind-name=SERVICE",
+        f"no machine can join yet; give its service to `caserver binding-rules create -method={method.name} -bind-name`",
         method=method.name,
     )
     join = MachineString(servers, ca_fingerprints(node), method.name).reveal()

@@ -83,7 +83,7 @@ async def get_bundle(node: NodeView, call: Call) -> Reply:
         await wait_at_most(node.clock, node.settings().rpc_hold_timeout, node.log.changed(_sequence, None))
         reply = _reply(node, call, node.log.state)
     if reply is None:
-        raise NotInitialized("the restored CA has no sequence number yet; see /v1/status/ready for the reason")
+        raise NotInitialized.yet("the restored CA has no sequence number yet")
     return reply
 
 

@@ -81,8 +81,8 @@ EXPIRES_MIN, EXPIRES_MAX = 60, 24 * 3600  # seconds (Consul's defaults)
 BOOTSTRAP_DESCRIPTION = "Bootstrap Token (Global Management)"
 DESCRIPTION_MAX = 1024
 SECRET_MISSING = (
-    f"Permission denied: show the bootstrap secret as the token; it is in the file {FILE} in the data_dir of every server: "
-    f"caserver acl bootstrap -token-file=DATA_DIR/{FILE}"
+    f"Permission denied: show the bootstrap secret as the token; it is in the file {FILE} in the data_dir of every server; "
+    "give that file to `caserver acl bootstrap -token-file`"
 )
 _UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")

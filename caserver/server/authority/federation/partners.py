@@ -112,7 +112,7 @@ def _replaced(state: CAState, request: Federate) -> Partner | None:
     """Return the partner that a request replaces; an error if its trust domain cannot be added."""
     domain, present = request.trust_domain, partner_named(state, request.trust_domain)
     if state.active_root is None:
-        raise NotInitialized("the CA is not initialized yet; try again in a moment")
+        raise NotInitialized.yet()
     if problem := foreign_domain_problem(domain):
         raise InvalidRequest(f'the trust domain "{printable(domain[:255])}" {problem}; write it as in example.org')
     if domain == state.trust_domain:
@@ -235,7 +235,7 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
     if not partner.services:
         yield Note(
             NoteCode.PARTNER_HAS_NO_SERVICE,
-            f"no service gets the bundle yet; run: caserver partners set -service=NAME {domain}",
+            f"no service gets the bundle yet; give each service that accepts it to `caserver partners set {domain} -service`",
             partner=domain,
         )
     if end is None or end <= now:

@@ -46,7 +46,7 @@ from caserver.server.state.views.hosts import host_title
 from caserver.server.state.views.leaf_contents import NameRules
 
 _LISTED_MAX = 10  # names in a message
-_SHARE = "add -shared (Shared) if each may pose as the other"
+_SHARE = "add -shared (Shared) only if each may pose as the other"
 
 _Split = Callable[[str], tuple[Sequence[str], str]]  # finds the services and the name in a text
 
@@ -220,7 +220,7 @@ def _check(state: CAState, claims: Sequence[Claim], former: Sequence[Claim], hos
     freed = with_ended(state, former, state.next_index).freed
     for claim in alone.values():
         if use := _earlier_use(state, freed, claim, now):
-            raise Conflict(f"{use}; wait, or {_SHARE}")
+            raise Conflict(f"{use}; repeat this after that time, or {_SHARE}")
 
 
 def _earlier_use(state: CAState, freed: Map[tuple[str, str], FreedName], claim: Claim, now: int) -> Note:

@@ -18,6 +18,7 @@ from caserver.common.notes import Note
 from caserver.errors import CaserverError, Conflict, NotInitialized
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
+from caserver.remedies import outside, wait
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.jwts.settings import change_warnings, planned_settings
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
@@ -150,10 +151,12 @@ class JWTKeys:
         if not issuer or issuer.settings is None:
             raise Conflict(OFF)
         if not issuer.keys:
-            raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
+            raise NotInitialized.yet("the keys for JWT-SVIDs are not made yet")
         self._guard.require()
         if (left := unpublished_for(issuer, epoch_seconds(self._clock))) and not request.force:
-            raise Conflict(f"verifiers may lack the next key for {left} s more; wait, or add -force")
+            later = wait(left, until="they have fetched it").then(outside("repeat this"))
+            remedy = later.otherwise(outside("add -force"), "only if the present key was stolen")
+            raise Conflict(f"verifiers may lack the next key for {left} s more").with_remedy(remedy)
         return await self._add(
             attempt.commit_once, issuer, issuer.settings.algorithm, rotates=True, request_id=request_id
         )

@@ -25,7 +25,7 @@ _URL_MAX = 255  # characters
 def planned_settings(state: CAState, request: ChangeIssuer) -> JWTSettings | None:
     """Return the settings after a request, or None if it turns JWT-SVIDs off; NotInitialized, Conflict or InvalidRequest."""
     if state.active_root is None:
-        raise NotInitialized("the CA is not initialized yet; try again in a moment")
+        raise NotInitialized.yet()
     former = state.jwt.settings if state.jwt else None
     require_version(request.cas, issuer_checksum(former), "the JWT issuer")
     return merged_settings(former or JWTSettings(), request) if request.enabled else None

@@ -71,7 +71,7 @@ class JWTSigning:
         if request.ttl and not TTL_MIN <= request.ttl <= settings.ttl:
             raise InvalidRequest(f"TTL: {request.ttl}s is not from {TTL_MIN}s to {short_duration(settings.ttl)}")
         if not state.jwt.keys:
-            raise NotInitialized("the keys for JWT-SVIDs are not made yet; try again in a moment")
+            raise NotInitialized.yet("the keys for JWT-SVIDs are not made yet")
         self._limiter.admit(account, settings_of(state), part=_BACKLOG_PART)
         self._limiter.release(account)
         key, token_id, expires_at = (

@@ -62,7 +62,7 @@ def faults(found: Sequence[Streak], acl: ACLState | None) -> tuple[Fault, ...]:
     if not found:
         return ()
     if acl is None:
-        return (Fault("CallerAtLimit", "a caller stays at the signing limit; caserver doctor names it"),)
+        return (Fault("CallerAtLimit", "a caller stays at the signing limit; `caserver doctor` names it"),)
     named = [
         f"{_title(acl, each.caller)} has been at the signing limit for {each.refused_at - each.since:.0f} s "
         f"and got {each.leaves} leaves"

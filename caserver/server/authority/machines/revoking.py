@@ -119,7 +119,7 @@ def _after_deletion(state: CAState, stolen: Stolen) -> list[Note]:
         Note(
             NoteCode.MACHINE_NOT_BARRED,
             "this host was deleted before, so this revocation bars no machine. If the host had joined with a JWT, and "
-            "`caserver barred` lacks its machine, the thief can join again. Then run `caserver barred add`, or revoke its new host",
+            "`caserver barred` lacks its machine, the thief can join again. Then bar the machine with `caserver barred add`, or revoke its new host",
             host=stolen.id,
         )
     ]

@@ -172,8 +172,10 @@ def faults(result: TrialResult, consent: Consent) -> list[str]:
         found += _needless(result, consent)
     if result.unchecked and not consent.unchecked:
         trial = result.root + "".join(f" -trial-leaf={each}" for each in result.leaves[:1])
-        doctor = f"`caserver doctor -tls=HOST:PORT -trial={trial}`"
-        found.append(f"Check the unchecked lines yourself, a program with {doctor}, then add -allow-unchecked")
+        doctor = f"`caserver doctor -trial={trial} -tls`"
+        found.append(
+            f"Check the unchecked lines yourself, a program by giving its address to {doctor}; then add -allow-unchecked"
+        )
     heading = "this change could break services"
     return [heading, *lines(result), f"{KNOWN_VERSIONS}.", *found] if found else []
 

@@ -81,7 +81,7 @@ def require_no_partner(state: CAState) -> None:
     if partners := sorted(each.trust_domain for each in partners_of(state)):
         raise InvalidConfig(
             f"{NO_BUNDLE_FORM}, so these partners would lose trust: {first_few(partners)}; keep an EC or RSA root, or "
-            "remove them with: caserver partners remove"
+            "remove each one with `caserver partners remove`"
         )
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.quoting import printable
 from caserver.errors import Conflict, NotFound
+from caserver.remedies import Remedy, outside, run
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.evidence import finding_of
@@ -76,12 +78,21 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
         host_id = find_host(state.acl, name).id if state.acl.hosts_named(name) else name.lower()
         holders = {holding.holder for holding in known if host_id and holding.holder.host_id == host_id}
     if not holders:
-        raise NotFound(
-            f'no holder of a valid leaf is called "{shown}"; give a whole name that `caserver holders` shows'
-        )
+        raise NotFound(f'no holder of a valid leaf is called "{shown}"').with_remedy(_whole_name(present, name))
     found = [*out_of_contact(holding for holding in present if holding.holder in holders)]
     if not found and holders.isdisjoint(holding.holder for holding in census.gone):
         raise Conflict(
             f'"{shown}" is connected, or is a pod, so nothing has changed. Stop it, and repeat the command after a minute'
         )
     return found
+
+
+def _whole_name(holdings: Iterable[Holding], part: str) -> Remedy:
+    """Offer the only absent holder whose name or service has this part. A part alone never dismisses a holder."""
+    names = {
+        printable(holding.name)
+        for holding, _ in out_of_contact(holdings)
+        if part in f"{holding.service} on {printable(holding.name)}"
+    }
+    remedy = outside("give a whole name that `caserver holders` shows")
+    return remedy.otherwise(run("holders dismiss", *names), "if you mean this one") if len(names) == 1 else remedy

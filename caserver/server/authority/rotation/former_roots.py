@@ -421,7 +421,7 @@ def _backup_advice(state: CAState) -> Note:
             f"at cluster level {state.level}, an older backup or a configuration with that key "
             "brings the compromised root back"
         )
-    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver backup FILE")
+    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver backup")
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:

@@ -113,7 +113,7 @@ def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     if stored.settings.has_intermediate:
         return
     if state.active_root is not None and lineage(state.active_root).given:
-        remedy = "have the output of `caserver roots csr` signed, then run: caserver roots install-chain FILE"
+        remedy = "have the output of `caserver roots csr` signed, save the certificates as chain.pem, then run: caserver roots install-chain chain.pem"
         raise InvalidConfig(f"only the owner of the root can renew the intermediate; {remedy}")
     remedy = "for a new key, run: caserver rotate"
     raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")

@@ -95,7 +95,8 @@ def way_to_return(state: CAState, root_pem: str, chain: Sequence[str] = ()) -> s
     upgrade = f" at cluster level {ROOTS_LEVEL}" if state.level < ROOTS_LEVEL else ""
     return (
         f"it may return after {format_time(terms.after)}, when every intermediate that this cluster held below it has "
-        f"expired. If the key of the root is safe, have a new CSR signed after that time, and run{upgrade}: {_COMMAND}"
+        f"expired. If the key of the root is safe, have a new CSR signed after that time, save the certificates as "
+        f"chain.pem, and run{upgrade}: {_COMMAND} chain.pem"
     )
 
 

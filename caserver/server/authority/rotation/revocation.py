@@ -250,7 +250,7 @@ class Revocations:
     ) -> BeginRevocation | None:
         """Return the command that begins the revocation; None if the request continues one."""
         if state.active_root is None:
-            raise NotInitialized("the CA is not initialized yet; try again in a moment")
+            raise NotInitialized.yet()
         if request.stolen is None or is_repeated:
             if not state.revocation:
                 raise InvalidRequest("there is no revocation to continue; name a host, a token or a service")

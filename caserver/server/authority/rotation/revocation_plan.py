@@ -11,6 +11,7 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
+from caserver.remedies import run
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
@@ -30,14 +31,14 @@ from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.views.contacts import successors
-from caserver.server.state.views.hosts import find_host, host_title
+from caserver.server.state.views.hosts import find_host, host_title, is_host_name
 from caserver.server.state.views.key_fates import key_warnings
 from caserver.server.state.views.lifecycle import is_replaceable
 from caserver.server.state.views.partner_views import reader_warnings, revocation_warnings
 
 _SHOWN_MAX = 64  # characters of an unknown name
-_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with: caserver revoke -service=NAME"
-_BAR_NAME = "\nIf a restore has removed it, also keep playbooks from inviting it: caserver barred add -host-name=NAME"
+_BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with `caserver revoke -service`, for each of its services"
+_BAR_NAME = "\nIf a restore has removed it, also keep playbooks from inviting it by its name; "
 _AFTER_RESTORE = "Leaves from after the restored backup are unknown; to end them, create a join token for that service, and repeat this"
 REPEATED = Note(
     NoteCode.REVOCATION_CONTINUED,
@@ -138,7 +139,12 @@ def _joined_host(state: CAState, name: str) -> Stolen:
         host = find_host(state.acl, name)
     except NotFound as exc:
         may_be_lost = state.restored_index and state.level >= NAME_BARS_LEVEL
-        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}{_BAR_NAME if may_be_lost else ''}") from exc
+        bar = (
+            run("barred add", f"-host-name={name}")
+            if is_host_name(name)
+            else "`caserver barred add -host-name` does that"
+        )
+        raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}" + (f"{_BAR_NAME}{bar}" if may_be_lost else "")) from exc
     if host.expires_at is not None:
         raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver hosts delete -id={host.id}")
     return Stolen("host", host.id, host.name or "")

@@ -410,7 +410,7 @@ class Rotation:
 
     def _stored(self, state: CAState) -> CAConfiguration:
         if state.configuration is None:
-            raise NotInitialized("the CA is not initialized yet; try again in a moment")
+            raise NotInitialized.yet()
         return self._keys.configuration(state.configuration.stored)
 
     def _new_id(self) -> str:

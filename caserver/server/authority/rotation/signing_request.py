@@ -99,7 +99,7 @@ class SigningRequest:
 
     async def _new_key(self, state: CAState, subject: x509.Name | None) -> PendingKey:
         if state.configuration is None or state.trust_domain is None:
-            raise NotInitialized("the CA is not initialized yet; try again in a moment")
+            raise NotInitialized.yet()
         wanted = self._keys.configuration(state.configuration.stored)
         key_type = wanted.effective.private_key_type, wanted.effective.private_key_bits
         if wanted.effective.wants_mldsa:

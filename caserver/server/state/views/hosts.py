@@ -33,9 +33,14 @@ def find_host(acl: ACLState, name_or_id: str) -> Host:
     return found[0]
 
 
+def is_host_name(text: str) -> bool:
+    """Return whether a host can have this name."""
+    return len(text) <= NAME_MAX and bool(_NAME.fullmatch(text)) and not _ID.fullmatch(text.lower())
+
+
 def check_name(acl: ACLState, name: str, host_id: str) -> None:
     """Raise InvalidRequest or Conflict unless the host with this ID may get this name."""
-    if len(name) > NAME_MAX or not _NAME.fullmatch(name) or _ID.fullmatch(name.lower()):
+    if not is_host_name(name):
         raise InvalidRequest(
             f'the host name "{printable(name[:NAME_MAX])}" is not valid; use 1 to {NAME_MAX} letters, digits, '
             "'.', '-' and '_', begin with a letter or digit, and use no UUID"

@@ -142,7 +142,7 @@ def omitted_claims(state: CAState) -> list[Owned]:
 def settings_of(state: CAState) -> Effective:
     """Return the settings in force; NotInitialized before there are any."""
     if state.configuration is None:
-        raise NotInitialized("the CA is not initialized yet; try again in a moment")
+        raise NotInitialized.yet()
     return state.configuration.stored.effective
 
 

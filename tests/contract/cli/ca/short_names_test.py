@@ -452,8 +452,8 @@ def test_the_csr_is_available_as_json(server):
 
 def test_revoke_alone_explains_its_forms(capsys):
     assert main(["revoke"], {}) == 1
-    assert [each.split()[2] for each in capsys.readouterr().err.splitlines() if each.startswith("  ")] == [
-        "-host=NAME",
-        "-service=NAME",
-        "-accessor-id=ID",
+    assert [each.split()[0] for each in capsys.readouterr().err.splitlines() if each.startswith("  ")] == [
+        "-host",
+        "-service",
+        "-accessor-id",
     ]
