@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from math import inf
 
@@ -288,6 +288,12 @@ def finding(
 def replaced_code(code: str) -> str:
     """Return the released code that this code replaces; empty if there is none."""
     return row_of(code).replaces
+
+
+def explained_by(check: Check, causes: Iterable[Check]) -> Check:
+    """Give a consequence the remedy of the first of its causes, if there is one."""
+    cause = next(iter(causes), None)
+    return check._replace(remedy=cause.remedy, command=cause.command) if cause else check
 
 
 def most_exact(checks: Sequence[Check]) -> list[Check]:

@@ -10,7 +10,7 @@ from caserver.common.holder_times import PAUSE, SETTLE
 from caserver.common.problems import ExpiryKind
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
-from caserver.health.codes import finding
+from caserver.health.codes import explained_by, finding
 from caserver.health.facts import REPORTS, REPORTS_LEVEL, TOO_OLD, Facts, Gap
 from caserver.health.issuer import check_issuer
 from caserver.health.reported import REVOKING, check_reported
@@ -34,6 +34,7 @@ _CONSEQUENCES = {
     "RenewalFails",
 }  # they wait for the repair of other problems
 _OUTAGES = {"VaultUnavailable", "ProviderUnavailable"}
+_STOP_RENEWALS = _OUTAGES | {"VaultTokenExpiring", "VaultTokenRejected", "IntermediateExpiring", "RotationFailed"}
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
 
 
@@ -130,8 +131,11 @@ def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
         for event in facts.forecast["Events"]
         if causes & _OUTAGES or ("IntermediateExpiring" in causes and event.get("Kind") == ExpiryKind.INTERMEDIATE)
     }
+    failed = [check for check in reported if check.code in _STOP_RENEWALS]
     return [
-        check._replace(is_pending=check.subject in pending) if check.code == "RenewalFails" else check
+        explained_by(check._replace(is_pending=check.subject in pending), failed)
+        if check.code == "RenewalFails"
+        else check
         for check in cluster.check_expiry(facts.forecast, facts.notices)
     ]
 

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
-from caserver.health.codes import finding, usual_remedy
+from caserver.health.codes import explained_by, finding, usual_remedy
 from caserver.health.facts import Facts
 from caserver.pki.checks import Check
 from caserver.remedies import runbook
 
 SIGNING = "signing"
+_PREVENT_TRIALS = {"ClockSkew", "CARootExpired", "CAChainExpired", "CANotYetValid"}
 _CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSkew", "CATrouble"}
 
 
-def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
+def check_signing(facts: Facts, reported: Sequence[Check]) -> list[Check]:
     """Name the servers that have made no trial. If all trials have passed, say so; failed ones are ``reported``."""
     if not (facts.is_led and facts.bundle["Roots"]):
         return []
@@ -21,18 +22,24 @@ def check_signing(facts: Facts, reported: Iterable[Check]) -> list[Check]:
     untried |= dict.fromkeys(facts.unasked, "servers share their trials only after the upgrade is finished")
     untried |= dict.fromkeys(facts.silent, "it did not answer")
     awaited = {*facts.silent, *(condition.server for condition in facts.conditions if condition.is_trial_due)}
+    obstacles = [check for check in reported if check.code in _PREVENT_TRIALS]
     found = []
     for server, reason in sorted(untried.items()):
         code = "ServerSilent" if server in awaited else "SigningNotChecked"
         remedy = (
             runbook("upgrading", to="finish the upgrade") if server in facts.unasked else usual_remedy(code, server)
         )
-        found.append(finding(code, SIGNING, f"not checked on {server}: {reason}", remedy, lasted=0.0, subject=server))
+        check = finding(code, SIGNING, f"not checked on {server}: {reason}", remedy, lasted=0.0, subject=server)
+        found.append(explained_by(check, obstacles if server == _leader(facts) and server not in awaited else ()))
     return found or _passed(facts, reported)
 
 
-def _passed(facts: Facts, reported: Iterable[Check]) -> list[Check]:
-    leader = next((condition.server for condition in facts.conditions if condition.is_leader), "")
+def _leader(facts: Facts) -> str:
+    return next((condition.server for condition in facts.conditions if condition.is_leader), "")
+
+
+def _passed(facts: Facts, reported: Sequence[Check]) -> list[Check]:
+    leader = _leader(facts)
     if not leader or any(check.code in _CANNOT_SIGN for check in reported):
         return []
     followers = ", ".join(sorted(condition.server for condition in facts.conditions if not condition.is_leader))

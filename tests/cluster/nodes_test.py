@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from caserver.health.codes import usual_remedy
 from tests.testkit.judges.invariants import Witness, check_invariants
 from tests.testkit.judges.leaks import ANY_KEY, files_in, leaks
 from tests.testkit.processes.cluster import Cluster, Node, run_cli, wait_for
@@ -111,7 +112,7 @@ def test_the_leader_reports_a_dead_server_and_stays_ready(tmp_path: Path) -> Non
 
         ready = wait_for("a degraded leader", lambda: next(iter(degradations(leader)), None))
 
-        reason = f"{dead.name} is not connected to the leader: start it, or look for the reason in its log"
+        reason = f"{dead.name} is not connected to the leader; {usual_remedy('ServerUnreachable', dead.name)}"
         assert ready == {"Code": "ServerUnreachable", "Reason": reason}
         assert leader.get("/v1/status/ready").status == http.client.OK
         cluster.restart(dead)

@@ -5,11 +5,13 @@ from msgspec import UNSET
 
 from caserver.common.environment import release
 from caserver.errors import ProviderUnavailable
+from caserver.health.faults import Fault
 from caserver.health.ready_codes import GRACE
 from caserver.remedies import outside
 from caserver.server.acl.permissions import Caller
 from caserver.server.internode.releases import Release
 from caserver.server.operations.health import ReadCondition
+from caserver.server.providers.ports import Health
 from tests.features.health.site import site_of
 
 PRESENT = Release(release(), 5)
@@ -48,3 +50,24 @@ async def test_a_fault_of_the_state_is_one_finding_although_every_server_has_it(
         codes = [each["Code"] for each in (await site.checks())["Findings"]]
 
     assert codes.count("RootDistrusted") == 1
+
+
+async def test_a_trial_that_a_wrong_clock_prevents_has_the_remedy_for_that_clock():
+    async with site_of() as site:
+        await site.checks("?try")
+        site.world.clock.set_wall(3600)
+        await site.world.clock.advance(2)
+
+        remedies = {each["Code"]: each["Remedy"] for each in (await site.checks("?try"))["Findings"]}
+
+    assert remedies["SigningNotChecked"].startswith("check the clock of n1")
+
+
+async def test_a_renewal_that_fails_has_the_remedy_of_its_cause():
+    async with site_of() as site:
+        ending = Fault("VaultTokenExpiring", "cannot be renewed", outside("write a new token"))
+        site.provider.health = Health(2.0, (ending,), site.world.clock.now().timestamp() + 60 * 86400)
+
+        remedies = {each["Code"]: each["Remedy"] for each in (await site.checks("?try"))["Findings"]}
+
+    assert remedies["RenewalFails"] == "write a new token"

@@ -71,7 +71,7 @@ def _step(text: str) -> Step:
 def of_status(printed: str) -> Advice:
     """Return the first problem of ``status``, and its line "Next"."""
     problem, step = _item(printed, r"(?:FAIL|WAIT|WARN|\?) "), _item(printed, "Next:")
-    return Advice(problem, re.sub(r"^(solve the first problem:|for the first warning,) ", "", step))
+    return Advice(problem, step)
 
 
 def _item(printed: str, title: str) -> str:
