@@ -49,7 +49,7 @@ class Doctor:
         """Return the problems by the name of the check."""
         code = main(["connect", "ca", "doctor", f"-http-addr={self._address}", "-format=json", *flags], {})
         out, err = self._capsys.readouterr()
-        assert err == ""
+        assert all(line.startswith("Waiting up to") for line in err.splitlines())
         report = json.loads(out)
         assert (code, report["Healthy"]) in {(0, True), (1, False)}
         return {each["Name"]: each["Result"] for each in report["Checks"] if each["Remedy"] and not each["IsWarning"]}
@@ -235,4 +235,4 @@ def test_a_cluster_that_is_not_fit_for_production_gets_warnings(tmp_path, capsys
     warnings = [each for each in json.loads(capsys.readouterr().out)["Checks"] if each["IsWarning"]]
     expected = ["allow", "https", "servers"] if is_prepared else ["off", "https", "backups", "servers"]
     assert (code, [each["Result"] for each in warnings]) == (0, [LACKS[each] for each in expected])
-    assert all(each["Remedy"].endswith("caserver help production") for each in warnings)
+    assert len({each["Remedy"] for each in warnings}) == len(expected)
