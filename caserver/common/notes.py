@@ -70,6 +70,12 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
 
 
 NO_NOTE = Note.other("")  # false, like any empty text
+# The only warning that every revocation has: no server can see or end the connections between services.
+OPEN_CONNECTIONS = Note(
+    NoteCode.CONNECTIONS_STAY_OPEN,
+    "connections that are open stay open, and TLS sessions stay valid; to end them, replace any files with session "
+    "ticket keys, and restart the services that the attacker may have called",
+)
 
 
 def distinct(notes: Iterable[Note]) -> tuple[Note, ...]:

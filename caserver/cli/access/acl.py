@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from datetime import datetime
 from http import HTTPStatus
@@ -88,12 +88,15 @@ class ACL:
         *,
         is_missing: bool,
         query: Mapping[str, str] | None = None,
+        notes: Sequence[str] = (),
     ) -> None:
         """Delete an object by its ID or name. A missing object is only a warning, because scripts repeat a deletion."""
         self.ask(kind.action('delete {kind} "{name}"', kind=kind.noun, name=name), kind.delete.of(name), query=query)
         if is_missing:
             listing = f"caserver {kind.command}"
             complain(f'Warning: there is no {kind.noun} "{name}", so nothing was deleted; check it with `{listing}`')
+        for note in notes:
+            complain(f"Note: {note}")
         if not is_missing or self.parsed.text("format") == "json":
             text = printer.deleted(kind.noun, name, self.parsed.text("name"))
             show_data(self.parsed, {"ID": name, "Deleted": not is_missing}, lambda _: text)

@@ -37,7 +37,7 @@ _WORDS = {
         "its agent is out of contact. Its programs may still run, so a revocation waits for them.",
     ),
     "gone": (Colour.GOOD, "the machine has shut down, or was dismissed. No change waits for it until it calls again."),
-    "unknown": (Colour.WARNING, "a server has just started or was elected, or runs an older release."),
+    "unknown": (Colour.WARNING, "the servers do not know yet, as after a start or an election."),
 }
 
 

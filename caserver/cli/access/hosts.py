@@ -92,11 +92,11 @@ def update_host(acl: ACL, printer: HostPrinter, match: _Match = _match_name_or_i
     before = read_hosts(acl) if change.keys() & {"Services", "DNSNames", "IPAddresses"} else []
     action = Action('update host "{host_id}"', host_id=host_id)
     host = acl.ask(action, routes.PUT_ACL_HOST_BY_ID.of(host_id), body=change)
-    acl.show(host, lambda shown, _: printer.written(shown))
     warn(host.get("Warnings", []))
     if former := with_id(before, host["ID"]):
         _warn_of_lost_services(former, host)
         _warn_of_changed_names(former, host)
+    acl.show(host, lambda shown, _: printer.written(shown))
 
 
 def _warn_of_lost_services(former: HostAnswer, host: HostAnswer) -> None:
@@ -137,18 +137,21 @@ def delete_host(acl: ACL, host_id: str, printer: HostPrinter) -> None:
     with suppress(CommandFailed):  # the deletion reports the reason
         host = with_id(read_hosts(acl), host_id)
         is_missing = host is None
+    notes = _after_deletion(host, host_id, may_rejoin=may_rejoin)
+    acl.delete(HOSTS, host_id, printer, is_missing=is_missing, query=_REJOIN if may_rejoin else None, notes=notes)
+
+
+def _after_deletion(host: HostAnswer | None, host_id: str, *, may_rejoin: bool) -> list[str]:
+    """Say what the machine of a deleted host can still do. ``host`` is None if nothing is known about it."""
     machine = host["Name"] if host and "Principal" in host else ""
-    acl.delete(HOSTS, host_id, printer, is_missing=is_missing, query=_REJOIN if may_rejoin else None)
     if machine and may_rejoin:
-        complain("Note: the machine can join again with a JWT. Its former leaves stay valid until they expire.")
-        return
-    if machine:
-        readmit = with_own_flags(f"caserver readmit {machine}")
-        complain(f"Note: the machine is barred. To let it join again, run: {readmit}")
-    complain(
-        "Note: if the host had joined, its leaves stay valid until they expire. If it was stolen, run: "
-        + with_own_flags(f"caserver revoke -host={host_id}")
-    )
+        return ["the machine can join again with a JWT. Its former leaves stay valid until they expire."]
+    readmit, revoke = with_own_flags(f"caserver readmit {machine}"), with_own_flags(f"caserver revoke -host={host_id}")
+    found = [f"the machine is barred. To let it join again, run: {readmit}"] if machine else []
+    if host is None or host["Joined"]:
+        leaves = "its leaves" if host else "if the host had joined, its leaves"
+        found.append(f"{leaves} stay valid until they expire. If it was stolen, run: {revoke}")
+    return found
 
 
 def list_hosts(acl: ACL, printer: HostPrinter) -> None:

@@ -14,7 +14,7 @@ from caserver.cli.calls.retries import is_refusal
 from caserver.cli.frame.flags import DRY_RUN, CommandFailed, Parsed, UsageError
 from caserver.cli.printers import progress
 from caserver.cli.printers.output import as_json, complain, listed_faults, say, say_now, warning
-from caserver.cli.printers.results import conclude
+from caserver.cli.printers.results import DRY_RUN_DONE, conclude
 from caserver.cli.printers.streams import OutputFailed
 from caserver.common.text.fields import FaultyConfig
 from caserver.common.text.quoting import first_few
@@ -74,7 +74,7 @@ class _Run:
             return 0
         self._say(f"{text}Plan: {report.counts(plan, 'to create', 'to update', 'to delete')}.")
         if self._is_dry:
-            self._say("This is a dry run: nothing was changed.")
+            self._say(DRY_RUN_DONE)
             return EXIT_DIFFERS
         with progress.shown_on(sys.stderr):
             self._write(plan)

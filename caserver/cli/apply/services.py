@@ -246,7 +246,7 @@ def _judge_warnings(plan: Plan, answers: Mapping[_Edit, Sequence[Note]]) -> None
             else:
                 plan.warnings.append(note)
     if services := [edit.service for edit in without_leaves if edit.after != _NO_GRANT]:
-        plan.warnings.append(f"these services have no live leaf; check their names: {first_few(services)}")
+        plan.effects.append(f"These services have no leaf yet: {first_few(services)}.")
 
 
 def _is_released(note: Note, released: Collection[tuple[str, str]]) -> bool:

@@ -64,8 +64,7 @@ def rotation_blockers(holders: Holders, retry: Retry, *, skips_away: bool) -> li
     """Return paragraphs about the holders that will not follow a rotation; none if the server does not know them."""
     if not (blockers := holders.get("Blockers")):
         return []
-    if skips_away:
-        blockers = _without_skippable(blockers)
+    blockers = awaited_blockers(blockers, skips_away=skips_away)
     found = named(blockers, BLOCKS)
     if found:
         found.insert(0, "These holders will not follow the rotation now, so they block -wait.")
@@ -79,8 +78,10 @@ def skip_advice(away: int, retry: Retry) -> list[str]:
     return [f"To wait for all but {_away(away)}, run:\n{retry.adding('-wait', '-skip-away')}"] if away else []
 
 
-def _without_skippable(blockers: Blockers) -> Blockers:
-    """Return the blockers that remain with -skip-away."""
+def awaited_blockers(blockers: Blockers, *, skips_away: bool) -> Blockers:
+    """Return the blockers that a rotation waits for."""
+    if not skips_away:
+        return blockers
     remaining = [holder for holder in blockers["Named"] if not holder["IsSkippable"]]
     total = blockers["Total"] - blockers["Skippable"]
     return {**blockers, "Total": total, "Named": remaining, "Vanished": 0, "Skippable": 0}
@@ -91,7 +92,7 @@ def unsure(blockers: Blockers) -> list[str]:
     if not blockers["Unsure"]:
         return []
     text = (
-        f"The presence of {counted(blockers['Unsure'], 'holder')} is unknown, as for a minute after an election, or with older releases.\n"
+        f"The presence of {counted(blockers['Unsure'], 'holder')} is unknown, as for a minute after an election or a restore.\n"
         "Such a holder may block, and -skip-away skips it only if it turns out to be away."
     )
     return [text]

@@ -35,7 +35,7 @@ TOP_LEVEL: Mapping[str, object] = {
     "CreateIndex": 0,
     "ModifyIndex": 0,
 }
-_BY_HAND = "\nNothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
+_BY_HAND = "Nothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
 FORCE = "ForceWithoutCrossSigning"
 
 
@@ -175,17 +175,17 @@ def _print_leaf(parsed: Parsed, leaf: Leaf, answer: Answer, tell: Callable[[str]
     else:
         show_data(parsed, leaf, lambda _: _leaf_table(leaf, answer))
     if parsed.text("format") == "table":
-        tell(f"\n{_files_text(parsed, leaf)}")
+        tell(f"\n{_BY_HAND}\n{_files_text(parsed, leaf)}")
 
 
 def _files_text(parsed: Parsed, leaf: Leaf) -> str:
-    """Say which files were written, or how to get some. Also say that nothing renews this leaf."""
+    """Say which files were written, or how to get some."""
     files = {"certificate": parsed.text("cert-out"), "private key": parsed.text("key-out")}
     if saved := [f"the {what} to {file}" for what, file in files.items() if file]:
-        return printable(f"Saved {' and '.join(saved)}.") + _BY_HAND
+        return printable(f"Saved {' and '.join(saved)}.")
     name = re.sub(r"[^\w.-]", "_", leaf["Service"])
     flags = f"-cert-out={name}.crt" + (f" -key-out={name}.key" if leaf.get("PrivateKeyPEM") else "")
-    return f"No file was written. To save the files, repeat the command with: {flags}{_BY_HAND}"
+    return f"No file was written. To save the files, repeat the command with: {flags}"
 
 
 def _leaf_table(document: Leaf, answer: Answer) -> str:

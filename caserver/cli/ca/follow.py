@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from caserver.cli.ca.blockers import rotation_blockers, skip_advice
+from caserver.cli.ca.blockers import awaited_blockers, rotation_blockers, skip_advice
 from caserver.cli.ca.command_lines import Retry, next_line
 from caserver.cli.ca.holder_narrator import WaitNarrator, progress_shown, teller
 from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, unknown_holders, without_repeats
 from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Rotation, holders_of
+from caserver.cli.ca.told import Told
 from caserver.cli.calls.api import API
 from caserver.cli.calls.retries import persistently
 from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
@@ -54,14 +55,25 @@ class Following(NamedTuple):
 
 
 def wait_for_holders(
-    parsed: Parsed, api: API, following: Following, printer: HolderPrinter, before: Holders | None = None
+    parsed: Parsed,
+    api: API,
+    following: Following,
+    printer: HolderPrinter,
+    before: Holders | None = None,
+    warnings: Sequence[str] = (),
 ) -> Holders:
     """Do -wait."""
     read = partial(holders_of, api, TOO_OLD)
     again = next_line(_AGAIN, parsed)
     with progress_shown(parsed):
         return follow(
-            read, teller(parsed), printer=printer, skips_away=following.skips_away, again=again, before=before
+            read,
+            teller(parsed),
+            printer=printer,
+            skips_away=following.skips_away,
+            again=again,
+            before=before,
+            warnings=warnings,
         )
 
 
@@ -74,10 +86,11 @@ def follow(
     skips_away: bool = False,
     again: str = _AGAIN,
     before: Holders | None = None,
+    warnings: Sequence[str] = (),
 ) -> Holders:
     """Return the holders when none is awaited or unknown, or when they have stalled. Print the result.
 
-    ``before`` are the holders before the rotation; their blockers are printed first.
+    ``before`` are the holders before the rotation; their blockers are printed first. The lines in ``warnings`` precede the result.
     """
 
     def look() -> Rotation:
@@ -85,16 +98,16 @@ def follow(
 
     narrator = WaitNarrator(tell)
     retry = Retry(again)
-    if before and (paragraphs := rotation_blockers(escaped(before), retry, skips_away=skips_away)):
-        tell("\n" + "\n\n".join(paragraphs) + "\n\n")
-        narrator.remember(escaped(before["Blockers"]["Named"]))
+    if (before := escaped(before)) and "Blockers" in before:
+        blockers = awaited_blockers(before["Blockers"], skips_away=skips_away)
+        narrator.announce(rotation_blockers(before, retry, skips_away=skips_away), blockers)
     rotation = look()
     wait = Wait(rotation.progress, pause, narrator)
     while not wait.has_stalled and (rotation.progress.moving or not rotation.progress.is_complete):
         wait.pause(rotation.progress)
         rotation = look()
         wait.note(rotation.progress, is_patient=True)
-    tell(_result(Rotation.of(escaped(rotation.answer), skips_away=skips_away), retry, printer))
+    tell(_result(Rotation.of(escaped(rotation.answer), skips_away=skips_away), retry, printer, narrator.told, warnings))
     return rotation.answer
 
 
@@ -103,13 +116,15 @@ def is_done(report: Holders, *, skips_away: bool = False) -> bool:
     return Rotation.of(report, skips_away=skips_away).progress.is_complete
 
 
-def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter) -> str:
+def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter, told: Told, warnings: Sequence[str]) -> str:
     progress = rotation.progress
     behind = [holder for holder in progress.named if holder["IsBehind"] and not progress.is_complete]
-    found = printer.listed(behind, progress.awaited, BEHIND, vanished=rotation.vanished)
-    found += unknown_holders(rotation.answer["Unknown"], "the old root")
+    found = printer.listed(behind, progress.awaited, BEHIND, vanished=rotation.vanished, told=told)
+    found += told.news(unknown_holders(rotation.answer["Unknown"], "the old root"))
     found = without_repeats(found + left_out(rotation.skipped, rotation.cut_off))
-    found += [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(rotation.answer)]
     if not progress.is_complete:
-        found += [_FOLLOW, *skip_advice(rotation.away, retry)]
-    return "\n" + "\n\n".join([printer.rotation_summary(rotation), *found])
+        found += told.news([_FOLLOW, *skip_advice(rotation.away, retry)])
+    unattended = [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(rotation.answer)]
+    return "\n" + "\n\n".join(
+        filter(None, [*found, "\n".join([*warnings, *unattended]), printer.rotation_summary(rotation)])
+    )

@@ -13,7 +13,11 @@ from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, Flag, Kind, Parsed, UsageError
 from caserver.cli.frame.names import given_names, name_flags
 from caserver.cli.printers.lists import Listing, by_name, show_list
-from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn
+from caserver.cli.printers.output import format_flag, show, table, warn
+from caserver.cli.printers.results import DRY_RUN_DONE
+from caserver.common.former_sentences.notes import notes_of
+from caserver.common.note_codes import NoteCode
+from caserver.common.text.quoting import printable
 
 if TYPE_CHECKING:
     from caserver.common.answers.grants import GrantChange, GrantResult, ServiceGrant, ServiceGrants
@@ -52,19 +56,18 @@ def _delete(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _renew(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"service": _service(parsed), **_plan(parsed)}
-    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_RENEW, query=query))
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_RENEW, query=query), needs_leaf=True)
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> None:
     document = API(parsed, environ).ask(Action("list the services"), routes.GET_CA_SERVICES)
+    warn([f"leaves lack a granted name: {each}" for each in document["Omitted"]])
     show_list(
         parsed,
         document,
         lambda found: _table(found["Services"]) if found["Services"] else "No service has a grant.",
         _listing,
     )
-    for each in escaped(document["Omitted"]):
-        complain(f"Warning: leaves lack a granted name: {each}")
 
 
 def _service(parsed: Parsed) -> str:
@@ -77,15 +80,14 @@ def _plan(parsed: Parsed) -> dict[str, str]:
     return consent_query(parsed) | ({"plan": "true"} if parsed.switch(DRY_RUN.name) else {})
 
 
-def _report(parsed: Parsed, result: GrantResult, heading: str = "") -> None:
-    ending = ["This is a dry run: nothing was changed."] if parsed.switch(DRY_RUN.name) else []
-
-    def as_text(found: GrantResult) -> str:
-        effects = list(found["Effects"])
-        return heading + "\n".join([*effects, *ending])
-
-    show(parsed, result, as_text)
-    warn(result["Warnings"])
+def _report(parsed: Parsed, result: GrantResult, heading: str = "", *, needs_leaf: bool = False) -> None:
+    """A grant usually comes before the first leaf, so a service without one is a warning only if the command ``needs_leaf``."""
+    notes = notes_of(result["Warnings"], result.get("WarningCodes"))
+    warnings = [note for note in notes if needs_leaf or note.code is not NoteCode.NO_LIVE_LEAF]
+    ending = [printable(f"{_service(parsed)} has no leaf yet.")] if warnings != notes else []
+    ending += [DRY_RUN_DONE] if parsed.switch(DRY_RUN.name) else []
+    warn(list(warnings))
+    show(parsed, result, lambda found: heading + "\n".join([*found["Effects"], *ending]) or "Nothing was renewed.")
 
 
 def _table(grants: Sequence[ServiceGrant]) -> str:

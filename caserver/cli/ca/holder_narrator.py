@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from math import ceil
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holders import Progress, is_partner, name_of, shared_remedy
+from caserver.cli.ca.told import Told
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
@@ -17,7 +19,7 @@ from caserver.common.former_sentences.health import partner_domain
 from caserver.common.text.quoting import first_few
 
 if TYPE_CHECKING:
-    from caserver.common.answers.holders import Straggler
+    from caserver.common.answers.holders import HolderGroup, Straggler
     from caserver.common.answers.revocation import RevocationWait
 
 
@@ -25,7 +27,8 @@ _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new 
 _URGENT_REASONS = frozenset({"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "PartnerFile"})  # need an operator
 _SHOWN_EVERY = 5  # seconds between two lines of progress
 _BAR = 20  # characters
-_TOLD_MAX = 10  # holders that are named during a wait, and as many again that fail
+_TOLD_MAX = 10  # lines about holders during a wait, and as many again about failing ones
+_HOLDERS_NAMED = 5  # in such a line
 _PARTNERS_NAMED = 3  # in a line of progress
 
 
@@ -44,25 +47,27 @@ class WaitNarrator:
 
     def __init__(self, tell: Callable[[str], None]) -> None:
         self._tell = tell
-        self._problems = set[tuple[str, str, str]]()
-        self._remedies = set[str]()
-        self._lines = Counter[bool]()  # by whether the holder fails
-        self._timers = set[str]()
+        self.told = Told()
+        self._counted = Told()  # also the holders that a line has only counted, and the result must name
+        self._lines = Counter[bool]()  # by whether the holders fail
+        self._plans = set[tuple[str, str]]()  # steps, with the reasons of holders that move later by themselves
+        self._timers = set[tuple[str, str]]()  # steps, with the causes
         self._next_line = 0.0  # seconds until a line of progress is due
 
     def begin(self) -> None:
-        """Begin a further wait, whose progress and timers are news."""
-        self._timers.clear()
+        """Begin a further wait, whose progress is news."""
         self._next_line = 0.0
 
-    def remember(self, holders: Sequence[Straggler]) -> None:
-        """Note holders that were printed with their remedies. The texts must be escaped."""
-        self._problems.update(map(_key, holders))
-        self._remedies.update(map(shared_remedy, holders))
+    def announce(self, paragraphs: Sequence[str], blockers: HolderGroup) -> None:
+        """Print who will block the wait, with the advice. The texts must be escaped."""
+        if paragraphs:
+            self._tell("\n" + "\n\n".join(self.told.news(paragraphs)) + "\n\n")
+        self.told.add_blockers(blockers)
 
     def forget_holders(self) -> None:
         """Let each holder be news again."""
-        self._problems.clear()
+        self.told.forget_holders()
+        self._counted.forget_holders()
         self._lines.clear()
 
     def show(self, progress: Progress, seconds: float) -> None:
@@ -72,13 +77,12 @@ class WaitNarrator:
         else:
             self._show_holders(progress)
         self._next_line -= seconds
-        for timer in map(escaped, progress.timers or ()):
-            if timer["Cause"] not in self._timers:
-                self._timers.add(timer["Cause"])
+        for timer in map(escaped, (progress.timers or ())[:1]):  # the longest; the others delay nothing
+            if (progress.step, timer["Cause"]) not in self._timers:
+                self._timers.add((progress.step, timer["Cause"]))
                 self._tell(f"Waiting up to {timer['Seconds']} s: {timer['Text']}.")
-        for holder in progress.named:
-            if holder.get("IsFailing") or holder.get("Reason") in _URGENT_REASONS or _is_planned(holder):
-                self._name(escaped(holder))
+        for holders in self._new_problems(progress):
+            self._name(holders, progress.step)
 
     def _show_holders(self, progress: Progress) -> None:
         """Show how many holders are behind."""
@@ -89,28 +93,51 @@ class WaitNarrator:
         if is_due:
             self._next_line = _SHOWN_EVERY
 
-    def _name(self, holder: Straggler) -> None:
-        """Print the problem of a holder, unless it was named before, or too many were."""
-        is_failing = bool(holder.get("IsFailing"))
-        if _key(holder) in self._problems or self._lines[is_failing] >= _TOLD_MAX:
+    def _new_problems(self, progress: Progress) -> list[list[Straggler]]:
+        """Return the holders whose problem is news. Those with the same problem share a list."""
+        groups: dict[tuple[str, str, bool], list[Straggler]] = defaultdict(list)
+        for holder in map(escaped, filter(_is_worth_naming, progress.named)):
+            is_known = holder["DueAt"] and (progress.step, holder["Reason"]) in self._plans
+            if not (is_known or self.told.has_holder(holder) or self._counted.has_holder(holder)):
+                groups[holder["Problem"], shared_remedy(holder), bool(holder["DueAt"])].append(holder)
+        return list(groups.values())
+
+    def _name(self, holders: Sequence[Straggler], step: str) -> None:
+        """Print the common problem of some holders in one line, unless too many such lines were printed."""
+        first = holders[0]
+        is_failing = bool(first.get("IsFailing"))
+        if self._lines[is_failing] >= _TOLD_MAX:
             return
-        line = f"Waiting for {_title(holder)}: {holder['Problem']}"
-        if holder["DueAt"]:
-            line += f", {'until' if holder['Reason'] == 'Loading' else 'at'} {holder['DueAt']}"
-        elif shared_remedy(holder) not in self._remedies:
-            line += f"; {holder['Remedy']}"
         self._lines[is_failing] += 1
-        self.remember([holder])
-        self._tell(line if holder.get("Command") and line.endswith(holder["Command"]) else f"{line}.")
+        names = first_few([_title(holder) for holder in holders], _HOLDERS_NAMED)
+        line = f"Waiting for {f'each of {names}' if holders[1:] else names}: {first['Problem']}"
+        if first["DueAt"]:
+            last = max(holder["DueAt"] or "" for holder in holders)
+            line += f", {'until' if first['Reason'] == 'Loading' else 'by' if holders[1:] else 'at'} {last}"
+            self._plans.add((step, first["Reason"]))
+            self._tell(f"{line}.")
+        else:
+            self._tell(line + self._advice(holders[:_HOLDERS_NAMED]))
+            self._counted.add_holders(holders)
+
+    def _advice(self, holders: Sequence[Straggler]) -> str:
+        """Return the end of the line about these holders: their remedy, unless it is known, with one command for each."""
+        new = [holder for holder in holders if not self.told.has_remedy(holder)]
+        self.told.add_holders(holders)
+        if not new:
+            return "."
+        given = dict.fromkeys(holder.get("Command", "") for holder in new)
+        commands = [command and with_own_flags(command) for command in given]
+        words = f"; {shared_remedy(new[0])}"
+        return "\n  ".join([words.rstrip(), *commands]) if commands[1:] else words + (commands[0] or ".")
 
 
 def _title(holder: Straggler) -> str:
     return holder["Holder"] if is_partner(holder) else " on ".join(name_of(holder))
 
 
-def _key(holder: Straggler) -> tuple[str, str, str]:
-    """A holder that stays away is no news, although its reason changes with time."""
-    return holder["Service"], holder["Holder"], "" if holder.get("Presence") == "away" else holder["Reason"]
+def _is_worth_naming(holder: Straggler) -> bool:
+    return bool(holder.get("IsFailing")) or holder.get("Reason") in _URGENT_REASONS or _is_planned(holder)
 
 
 def _is_planned(holder: Straggler) -> bool:

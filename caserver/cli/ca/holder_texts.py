@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holders import Rotation, shared_remedy
+from caserver.cli.ca.told import Told
 from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, table
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 BEHIND = "Holder that is behind"
-_LEFT_OUT_MAX = 20  # rows of each table in a result; more would push its first line off the screen
+_LEFT_OUT_MAX = 20  # rows of each table in a result; more would push the progress off the screen
 _COMMANDS_MAX = 10  # below one remedy
 _FAILED_BEFORE = (
     "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
@@ -34,14 +35,20 @@ _UNLOADED = "A program without a confirmed reload may still use its old files. T
 class HolderPrinter:
     """Describes holders for people."""
 
-    def listed(self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0) -> list[str]:
-        """Return paragraphs with a table of holders, and the remedy for each reason.
+    _always_lists = False
+
+    def listed(
+        self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0, told: Told | None = None
+    ) -> list[str]:
+        """Return paragraphs with a table of holders, and the remedy for each reason. Leave out what was ``told``.
 
         Failing holders come first, and the ``vanished`` ones of ``total`` share one line.
         """
+        if told and told.has_exactly(holders, total) and not self._always_lists:
+            return []
         others = [holder for holder in holders if not holder.get("IsVanished")]
         vanished = max(vanished, len(holders) - len(others))
-        return _paragraphs(others, total, title, vanished, with_presence=self._shows_presence(holders))
+        return _paragraphs(others, total, title, vanished, with_presence=self._shows_presence(holders), told=told)
 
     def _shows_presence(self, holders: Sequence[Straggler]) -> bool:
         return any(holder.get("Presence") for holder in holders)
@@ -63,21 +70,21 @@ class HolderPrinter:
         return [f"Holders of leaves: {', '.join(parts)}."] if parts else []
 
     def rotation_summary(self, rotation: Rotation) -> str:
-        """Return the beginning of the result of -wait."""
+        """Return the end of the output of -wait. Its last line is the result."""
         report = rotation.answer
-        colour = Colour.GOOD if rotation.progress.is_complete else Colour.BAD
-        lines = [paint(self._headline(rotation), colour), *self.counts(report, rotation.progress.skipped)]
+        lines = self.counts(report, rotation.progress.skipped)
         if report.get("UnablePartners"):
             lines.append(_ASK_PARTNERS)
         if report["Written"]:
             lines.append(_UNLOADED)
-        return "\n".join(lines)
+        colour = Colour.GOOD if rotation.progress.is_complete else Colour.BAD
+        return "\n".join([*lines, paint(self._headline(rotation), colour)])
 
     def _headline(self, rotation: Rotation) -> str:
         if not rotation.progress.is_complete:
             return "Not finished: the new root is active, but holders are behind."
         if any(group["Total"] for group in (rotation.skipped, rotation.cut_off) if group):
-            return "Finished: only the holders below are known to be behind."
+            return "Finished: only the holders above are known to be behind."
         return self._nobody_behind(rotation.answer)
 
     def _nobody_behind(self, report: Holders) -> str:
@@ -124,25 +131,39 @@ def named(group: HolderGroup, title: str) -> list[str]:
 
 
 def _paragraphs(
-    holders: Sequence[Straggler], total: int, title: str, vanished: int, *, with_presence: bool
+    holders: Sequence[Straggler],
+    total: int,
+    title: str,
+    vanished: int,
+    *,
+    with_presence: bool,
+    told: Told | None = None,
 ) -> list[str]:
     if not (holders or vanished):
         return []
     holders = sorted(holders, key=lambda holder: not holder.get("IsFailing"))
-    remedies = [*_remedies([holder for holder in holders if holder.get("Reason")])]
+    told = told or Told()
+    remedies = [*_remedies([holder for holder in holders if holder.get("Reason") and not told.has_remedy(holder)])]
+    if with_presence:
+        failed = [holder for holder in holders if after_failure(holder) and not told.has_holder(holder)]
+        remedies += [(f"after {holder['LastFailure']}", _FAILED_BEFORE) for holder in failed]
+    if vanished:
+        remedies.append(("Vanished", _VANISHED + with_own_flags("caserver holders dismiss -vanished")))
+    text = _table(holders, title, vanished, with_presence=with_presence)
+    if (more := total - vanished - len(holders)) > 0:
+        text += f"\nand {more} more"
+    return [text, "\n".join(f"{reason}: {words}" for reason, words in dict.fromkeys(remedies))] if remedies else [text]
+
+
+def _table(holders: Sequence[Straggler], title: str, vanished: int, *, with_presence: bool) -> str:
     rows = [["Service", title, "Reason", "Presence" if with_presence else "Last contact"]]
     for holder in holders:
         contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
         rows.append([holder["Service"], holder["Holder"], holder.get("Reason", ""), contact])
-        if with_presence and after_failure(holder):
-            remedies.append((f"after {holder['LastFailure']}", _FAILED_BEFORE))
     if vanished:
         rows.append(["-", vanished_text(vanished), "Vanished", "away"])
-        remedies.append(("Vanished", _VANISHED + with_own_flags("caserver holders dismiss -vanished")))
-    text = table([row if remedies else row[:2] for row in rows]).rstrip()
-    if (more := total - vanished - len(holders)) > 0:
-        text += f"\nand {more} more"
-    return [text, "\n".join(f"{reason}: {words}" for reason, words in dict.fromkeys(remedies))] if remedies else [text]
+    has_reasons = any(row[2] for row in rows[1:])
+    return table([row if has_reasons else row[:2] for row in rows]).rstrip()
 
 
 def _remedies(holders: Sequence[Straggler]) -> Iterator[tuple[str, str]]:

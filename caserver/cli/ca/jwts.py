@@ -32,8 +32,8 @@ def _token(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise UsageError("name the receiver of the token with -audience")
     request: JWTRequest = {"Service": parsed.arguments[0], "Audiences": audiences, "TTL": parsed.text("ttl") or None}
     signed = API(parsed, environ).ask(Action("get the token"), routes.PUT_CA_JWT, body=request)
-    show_data(parsed, signed, lambda found: found["Token"])
     warn([*_cloud_warnings(signed, audiences)])
+    show_data(parsed, signed, lambda found: found["Token"])
 
 
 def _cloud_warnings(signed: JWT, audiences: Sequence[str]) -> Iterator[str]:
@@ -85,8 +85,8 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 
 def _report(parsed: Parsed, issuer: Issuer) -> None:
-    show_data(parsed, issuer, _text)
     warn(issuer["Warnings"])
+    show_data(parsed, issuer, _text)
 
 
 def _text(issuer: Issuer) -> str:

@@ -41,9 +41,9 @@ def _string(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     answer = API(parsed, environ).send(Action("read the bundle"), routes.GET_WELL_KNOWN_SPIFFE_BUNDLE)
-    say(as_json(routes.GET_WELL_KNOWN_SPIFFE_BUNDLE.decode(answer)))
     if omitted := answer.headers.get(omitted_roots.HEADER):
         warn([omitted_roots.omission(omitted.split(","))])
+    say(as_json(routes.GET_WELL_KNOWN_SPIFFE_BUNDLE.decode(answer)))
 
 
 def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
@@ -157,8 +157,8 @@ def _domain(parsed: Parsed) -> str:
 def _report(
     parsed: Parsed, result: PartnerResult, text: Callable[[Partner], str] = lambda partner: _text([partner])
 ) -> None:
-    show_data(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
     warn(result["Warnings"])
+    show_data(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
 
 
 def _services_text(partner: Partner) -> str:

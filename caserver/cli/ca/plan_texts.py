@@ -8,9 +8,8 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.cli.printers.output import as_json, counted, escaped, say, say_now, table, warning
-from caserver.common.former_sentences.notes import notes_of
-from caserver.common.note_codes import NoteCode
+from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
+from caserver.cli.printers.results import DRY_RUN_DONE
 from caserver.common.text.fields import ROOT_ID_SHOWN
 
 if TYPE_CHECKING:
@@ -18,57 +17,72 @@ if TYPE_CHECKING:
 
 
 ROTATED = "Root rotated!"
-_UNCHANGED = "Nothing changes: the configuration is already in force."
-_RESTARTS = (NoteCode.RESTART_FOR_ROOTS, NoteCode.REJECTION_WITHOUT_RESTART)  # two effects that become one warning
-_RESTART = (
-    "restart programs that read roots only at their start, such as etcd and Mosquitto.\n"
-    "         Otherwise they will reject new leaves. exec_roots can do it: caserver help workload"
-)
+UNCHANGED = "Nothing changes: the configuration is already in force."
 
 
 class PlanPrinter:
-    """Prints changes for people."""
+    """Prints changes for people: the details, then the warnings, then the result."""
 
     holders = HolderPrinter()
 
-    def change(self, parsed: Parsed, plan: Plan | None, done: str) -> None:
-        """Print the answer to a change. ``done`` is the first line after a success."""
-        dry_run = parsed.switch(DRY_RUN.name)
+    def change(self, parsed: Parsed, plan: Plan | None, done: str, blockers: Sequence[str] = ()) -> None:
+        """Print the answer to a change. ``done`` is the result of a success, and ``blockers`` are paragraphs of a dry run."""
         if parsed.text("format") == "json":
             say(as_json(plan or {}))
+            if blockers:
+                complain("\n" + "\n\n".join(blockers))
         elif plan and plan.get("Faults"):
             say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
+        elif parsed.switch(DRY_RUN.name):
+            say_now(self._planned(escaped(plan), blockers))
         else:
-            say_now(self._text(escaped(plan), done, dry_run=dry_run))
+            say_now(self._done(escaped(plan), done))
 
-    def _text(self, plan: Plan | None, done: str, *, dry_run: bool) -> str:
-        if dry_run or not plan or not (rotation := plan.get("Rotation")):
-            return in_full(plan, done, dry_run=dry_run, with_ids=self._with_ids)
-        return "\n".join([self._new_root(_without_warnings(plan), rotation, done, is_expected=False), *_warnings(plan)])
-
-    def _with_ids(self, text: str) -> str:
-        return with_short_ids(text)
-
-    def _new_root(self, plan: Plan, rotation: RootChange, done: str, *, is_expected: bool) -> str:
-        """Return the result of a change that has replaced the root."""
-        if is_expected:
-            return "\n".join([_rotated(rotation), *_effects(plan, rotation)])
-        reason = f"Reason: {plan['Reason']}"
-        return "\n".join([done, *_changes(plan), _rotated(rotation), reason, *_effects(plan, rotation)])
-
-    def rotation(self, parsed: Parsed, plan: Plan | None) -> str:
-        """Print the result of `rotate`, and return the warnings that the caller prints after its wait."""
-        shown = escaped(plan)
-        if (
-            parsed.text("format") == "json"
-            or not shown
-            or shown.get("Faults")
-            or not (rotation := shown.get("Rotation"))
-        ):
+    def rotation(self, parsed: Parsed, plan: Plan | None) -> None:
+        """Print the answer to `rotate`."""
+        if (shown := _rotation_as_text(parsed, plan)) is None:
             self.change(parsed, plan, ROTATED)
-            return ""
-        say_now(self._new_root(_without_warnings(shown), rotation, ROTATED, is_expected=True))
-        return "\n".join(_warnings(shown))
+        else:
+            say_now(self._rotation(*shown))
+
+    def rotation_before_wait(self, parsed: Parsed, plan: Plan | None) -> list[str]:
+        """Print the answer to `rotate -wait` as progress, and return the warnings, which follow the wait."""
+        if (shown := _rotation_as_text(parsed, plan)) is None:
+            self.change(parsed, plan, ROTATED)
+            return []
+        say_now(self._rotation_begun(*shown))
+        return warning_lines(shown[0])
+
+    def _planned(self, plan: Plan | None, blockers: Sequence[str]) -> str:
+        body = [*details(plan, dry_run=True, with_ids=with_short_ids), *blockers]
+        if is_unchanged(plan):
+            return _in_order(body, warning_lines(plan), UNCHANGED)
+        return _in_order(["The plan:", *body], warning_lines(plan), DRY_RUN_DONE)
+
+    def _done(self, plan: Plan | None, done: str) -> str:
+        if plan and (rotation := plan.get("Rotation")):
+            lines = [*_changes(plan), _rotated(rotation), f"Reason: {plan['Reason']}", *_effects(plan, rotation)]
+            return _in_order(["\n".join(lines)], warning_lines(plan), done)
+        body = details(plan, dry_run=False, with_ids=with_short_ids)
+        return _in_order(body, warning_lines(plan), UNCHANGED if is_unchanged(plan) else done)
+
+    def _rotation(self, plan: Plan, rotation: RootChange) -> str:
+        return "\n".join([*_effects(plan, rotation), *warning_lines(plan), _rotated(rotation)])
+
+    def _rotation_begun(self, plan: Plan, rotation: RootChange) -> str:
+        return "\n".join([_rotated(rotation), *_effects(plan, rotation)])
+
+
+def _rotation_as_text(parsed: Parsed, plan: Plan | None) -> tuple[Plan, RootChange] | None:
+    """Return the escaped plan with its new root; None if there is no new root, or the user wants JSON."""
+    if parsed.text("format") == "json" or not plan or plan.get("Faults"):
+        return None
+    shown = escaped(plan)
+    return (shown, rotation) if (rotation := shown.get("Rotation")) else None
+
+
+def _in_order(paragraphs: Sequence[str], warnings: Sequence[str], result: str) -> str:
+    return "\n\n".join(filter(None, [*paragraphs, "\n".join(warnings), result]))
 
 
 def with_short_ids(text: str) -> str:
@@ -88,29 +102,21 @@ def _effects(plan: Plan, rotation: RootChange) -> Iterator[str]:
     yield from plan["Effects"]
 
 
-def _without_warnings(plan: Plan) -> Plan:
-    """Return a plan without the sentences that ``_warnings`` prints."""
-    effects = notes_of(plan["Effects"], plan.get("EffectCodes"))
-    return {**plan, "Effects": [effect for effect in effects if effect.code not in _RESTARTS], "Warnings": []}
+def warning_lines(plan: Plan | None) -> list[str]:
+    """Return a line for each warning of an escaped plan."""
+    return [warning(text) for text in (plan and plan.get("Warnings")) or ()]
 
 
-def _warnings(plan: Plan) -> list[str]:
-    """Return the warnings of a rotation, after an empty line."""
-    texts = list(plan["Warnings"])
-    if any(effect.code in _RESTARTS for effect in notes_of(plan["Effects"], plan.get("EffectCodes"))):
-        texts.append(_RESTART)
-    return ["", *map(warning, texts)] if texts else []
+def is_unchanged(plan: Plan | None) -> bool:
+    """Return whether the request asks for what is in force already."""
+    return bool(plan and plan.get("Effect") == "nothing")
 
 
-def in_full(plan: Plan | None, done: str, *, dry_run: bool, with_ids: Callable[[str], str] = str) -> str:
-    """Return all that an escaped plan says. ``with_ids`` gets the sentences, but not the values of settings."""
-    head = "Nothing has changed yet. The plan:" if dry_run else done
+def details(plan: Plan | None, *, dry_run: bool, with_ids: Callable[[str], str] = str) -> list[str]:
+    """Return the paragraphs of an escaped plan, without its warnings. ``with_ids`` gets no values of settings."""
     if not plan or not plan.get("Effect"):
-        return head
-    if plan["Effect"] == "nothing":
-        head = _UNCHANGED if dry_run else f"{done}\n\n{_UNCHANGED}"  # scripts look for Consul's line
-    paragraphs = [with_ids("\n".join(lines)) for lines in _paragraphs(plan, dry_run=dry_run) if lines]
-    return "\n\n".join([head, *_changes(plan), *paragraphs])
+        return []
+    return [*_changes(plan), *(with_ids("\n".join(lines)) for lines in _paragraphs(plan, dry_run=dry_run) if lines)]
 
 
 def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:
@@ -122,8 +128,6 @@ def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:
         yield [f"{number}. {step}" for number, step in enumerate(plan["Steps"], 1)]
     if dry_run and plan["Permissions"]:
         yield ["The token of Vault needs:", *(f"  {line}" for line in plan["Permissions"])]
-    if plan["Warnings"]:
-        yield ["Warnings:", *(f"  {text}" for text in plan["Warnings"])]
 
 
 def _changes(plan: Plan) -> list[str]:

@@ -84,7 +84,7 @@ def _watch(parsed: Parsed, api: API, request: Revocation, printer: RevocationPri
     watch = Watch(send, partial(calls.read, api), pause, narrator, force=request.force, settle=request.settle)
     with narrator.on_failure(last_words), progress_shown(parsed):
         report = watch.finish(request.query())
-    return _conclude(parsed, report, retry, printer)
+    return _conclude(parsed, report, partial(printer.result, retry=retry, told=narrator.waits.told))
 
 
 def _take_steps(parsed: Parsed, api: API, request: Revocation, printer: RevocationPrinter) -> int:
@@ -94,11 +94,11 @@ def _take_steps(parsed: Parsed, api: API, request: Revocation, printer: Revocati
     run = Run(partial(calls.send, api), pause, narrator, force=request.force, settle=request.settle)
     with narrator.on_failure(lambda: calls.UNFINISHED), progress_shown(parsed):
         report = run.finish(request.query())
-    return _conclude(parsed, report, retry, printer)
+    return _conclude(parsed, report, partial(printer.result, retry=retry, told=narrator.waits.told))
 
 
-def _conclude(parsed: Parsed, report: RevocationStatus, retry: Retry, printer: RevocationPrinter) -> int:
-    show(parsed, report, partial(printer.result, retry=retry))
+def _conclude(parsed: Parsed, report: RevocationStatus, as_text: Callable[[RevocationStatus], str]) -> int:
+    show(parsed, report, as_text)
     return 1 if report["RootIDs"] else 0
 
 
@@ -120,12 +120,19 @@ REVOKE = Command(
         Flag("host", "Name or ID of a stolen host.", takes=Takes.ONE, placeholder="name", kind=Kind.WORD),
         Flag(
             "service",
-            "Service whose key was copied. Its hosts keep working, and make new keys.",
+            "Service whose key was copied. Its hosts keep working, and make new keys; a program that sends its own CSR "
+            "needs a new key from you. If the key of a host or a token was stolen, too, use -host or -accessor-id.",
             takes=Takes.ONE,
             placeholder="name",
             kind=Kind.SERVICE,
         ),
-        Flag("accessor-id", "Accessor ID of a stolen token.", takes=Takes.ONE, placeholder="id", kind=Kind.WORD),
+        Flag(
+            "accessor-id",
+            "Accessor ID of a stolen token. Give its legitimate users another token first.",
+            takes=Takes.ONE,
+            placeholder="id",
+            kind=Kind.WORD,
+        ),
         Flag(
             "bar",
             "With the token of a login: also refuse all JWTs of its subject, until `caserver readmit`. A subject may be "

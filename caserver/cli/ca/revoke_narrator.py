@@ -1,4 +1,4 @@
-"""What ``revoke`` prints while it runs: steps, blockers, warnings and the pods to restart, each once."""
+"""What ``revoke`` prints while it runs: steps, blockers and the pods to restart, each once. It keeps the warnings for the end."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from caserver.cli.ca.blockers import revocation_blockers
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import is_withdrawn
-from caserver.cli.ca.revoke_notes import in_past_tense, warnings_of, with_warnings
-from caserver.cli.ca.revoke_texts import LAST_WARNINGS, RevocationPrinter, warning_text
+from caserver.cli.ca.revoke_notes import done, warnings_of, with_warnings
+from caserver.cli.ca.revoke_texts import RevocationPrinter, warning_line
 from caserver.cli.frame.flags import CommandFailed
-from caserver.cli.printers.output import complain, counted, escaped, warning
+from caserver.cli.printers.output import complain, counted, escaped
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
+from caserver.common.text.quoting import printable
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
@@ -28,7 +29,6 @@ class Narrator:
     def __init__(self, tell: Callable[[str], None], printer: RevocationPrinter, retry: Retry, *, force: bool) -> None:
         self.tell = tell
         self.waits = WaitNarrator(tell)
-        self._postponed: list[str] = []  # warnings that the result shows
         self._printer = printer
         self._warnings: list[Note] = []  # of all answers
         self._retry = retry
@@ -39,7 +39,7 @@ class Narrator:
         self._is_repetition = False
 
     def note(self, report: RevocationStatus, *, is_first: bool = False) -> None:
-        """Print the steps and new warnings of an answer, and the blockers of the first one."""
+        """Print the new steps of an answer, and the blockers of the first one."""
         self.steps(notes_of(report["Steps"], report.get("StepCodes")))
         self._is_repetition |= bool(report.get("IsRepetition"))
         if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
@@ -47,18 +47,7 @@ class Narrator:
         self._is_withdrawn = is_withdrawn(report)
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
-        # Warn now: some warnings need action before the end, and an interruption would lose them.
-        for note in warnings_of(report):
-            if note not in self._warnings:
-                self._warn(note)
-
-    def _warn(self, note: Note) -> None:
-        self._warnings.append(note)
-        line = warning(escaped(warning_text(note)))
-        if note.code in LAST_WARNINGS:
-            self._postponed.append(line)
-        else:
-            self.tell(line)
+        self._warnings += [note for note in warnings_of(report) if note not in self._warnings]
 
     def result(self, report: RevocationStatus) -> RevocationStatus:
         """Return the last answer with the facts that only earlier answers had."""
@@ -68,31 +57,30 @@ class Narrator:
 
     @contextmanager
     def on_failure(self, last_words: Callable[[], str]) -> Iterator[None]:
-        """Print the postponed warnings if the command ends without a result, and ``last_words`` after an interruption."""
+        """Print the warnings if the command ends without a result, and ``last_words`` after an interruption."""
         try:
             yield
         except (KeyboardInterrupt, CommandFailed, OSError) as exc:  # OSError: the output cannot be written
-            for line in self._postponed:
-                complain(line)
+            for note in self._warnings:
+                complain(warning_line(Note(note.code, printable(note))))
             if not isinstance(exc, CommandFailed):
                 complain(f"\n{last_words()}")
             raise
 
     def steps(self, steps: Iterable[Note]) -> None:
         """Print the steps that were not printed yet."""
-        for step in steps:
-            if step.key not in self._steps:
-                self._steps.add(step.key)
-                self.tell(escaped(in_past_tense(step)))
+        new = {step.key: step for step in steps if step.key not in self._steps}
+        self._steps.update(new)
+        for line in done(new.values()):
+            self.tell(escaped(line))
 
     def _announce(self, report: RevocationStatus) -> None:
         if skipped := report["Skipped"]["Total"]:
             self.tell(f"Skipping {counted(skipped, 'holder that is away', 'holders that are away')}.")
-        if paragraphs := revocation_blockers(report, self._retry, self._printer.holders, force=self._force):
-            if report["Finishes"] and not self._force:
-                paragraphs.append("You can press Ctrl-C to run another command: the revocation continues.")
-            self.tell("\n" + "\n\n".join(paragraphs) + "\n\n")
-        self.waits.remember(report["Blockers"]["Named"])
+        paragraphs = revocation_blockers(report, self._retry, self._printer.holders, force=self._force)
+        if paragraphs and report["Finishes"] and not self._force:
+            paragraphs.append("You can press Ctrl-C to run another command: the revocation continues.")
+        self.waits.announce(paragraphs, report["Blockers"])
 
     def advise(self, report: RevocationStatus) -> None:
         """Name each workload to restart once. Those beyond the first ones, or of a signer with a new token, come later."""
@@ -103,6 +91,7 @@ class Narrator:
         if is_first:
             after = "the leader goes on by itself." if report.get("Finishes") else f"go on with: {self._retry.line}"
             self.tell("\n".join([*advice, f"This command waits for them. After Ctrl-C, {after}"]))
+            self.waits.told.news(["\n".join(advice)])
         for note in advice:
             if note.code is NoteCode.RESTART_PODS and (line := self._further_restart(note)) and not is_first:
                 self.tell(f"Also restart:\n  {line}")

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING
 
+from caserver.cli.ca.plan_texts import with_short_ids
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -38,8 +40,29 @@ def removal(root: str) -> Note:
     return Note(NoteCode.REMOVE_ROOT, f"Remove the root {root} from the trust bundle.", root=root)
 
 
-def in_past_tense(step: Note) -> str:
-    """Return the line for a step that is done."""
+def planned(steps: Iterable[Note]) -> list[str]:
+    """Return the lines for steps that are ahead."""
+    return _lines(steps, with_short_ids, "Remove")
+
+
+def done(steps: Iterable[Note]) -> list[str]:
+    """Return the lines for steps that are done."""
+    return _lines(steps, _in_past_tense, "Removed")
+
+
+def _lines(steps: Iterable[Note], line: Callable[[Note], str], remove: str) -> list[str]:
+    """Return a line for each step. The roots that leave together share one."""
+    found = []
+    for code, group in groupby(steps, key=lambda step: step.code):
+        if code is NoteCode.REMOVE_ROOT:
+            roots = [step.value("root")[:ROOT_ID_SHOWN] for step in group]
+            found.append(f"{remove} the root{'s' if roots[1:] else ''} {', '.join(roots)} from the trust bundle.")
+        else:
+            found += map(line, group)
+    return found
+
+
+def _in_past_tense(step: Note) -> str:
     root = step.value("root")[:ROOT_ID_SHOWN]
     seconds = step.value("seconds")
     reissue = f" Holders get new leaves within {seconds} s." if seconds else ""
@@ -48,6 +71,8 @@ def in_past_tense(step: Note) -> str:
             return f"Deleted the {step.value('kind')} {step.value('name')} ({step.value('id')})."
         case NoteCode.DELETE_STOLEN:
             return f"Deleted the {step.value('kind')} {step.value('id')}."
+        case NoteCode.REFUSE_KEYS:
+            return f"Blocked the current keys of the service {step.value('service')}."
         case NoteCode.BAR_SUBJECT:
             return _barred(step)
         case NoteCode.REPLACE_ROOT:
@@ -55,8 +80,6 @@ def in_past_tense(step: Note) -> str:
         case NoteCode.DISTRUST_ROOT:
             jwts = " Replaced the keys of JWT-SVIDs." if step.values.get("replaces_jwt_keys") else ""
             return f"{'Replaced' if reissue else 'Distrusted'} the root {root}, and erased its key.{jwts}{reissue}"
-        case NoteCode.REMOVE_ROOT:
-            return f"Removed the root {root} from the trust bundle."
     return f"Done: {step}"
 
 

@@ -5,45 +5,33 @@ A report lacks ``Blockers``, ``Skipped``, ``Unverified`` and ``CutOff`` while a 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import revocation_blockers, ways_past
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, named, unknown_holders, without_repeats
 from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
-from caserver.cli.ca.revoke_notes import stolen_of, warnings_of
+from caserver.cli.ca.revoke_notes import planned, stolen_of, warnings_of
+from caserver.cli.ca.told import Told
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
+from caserver.cli.printers.results import DRY_RUN_DONE
+from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
-from caserver.common.notes import Note
+from caserver.common.notes import OPEN_CONNECTIONS, Note
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 _REPEATED = (
-    "This run has revoked nothing new. The revocation that an earlier run began has this result:\n{}\n"
-    "Leaves under the new root still work. If they were stolen, too, run the command once more."
+    "This run has revoked nothing new, so leaves under the new root still work. If they were stolen, too, run the\n"
+    "command once more. The revocation that an earlier run began has this result:"
 )
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
 )
-_RESTART = (
-    "for {}, no check has seen that the program dropped the old root.\n"
-    "         A reload can end before the program has loaded anything, so it may still accept the stolen leaves.\n"
-    "         To be sure, restart such programs. See: caserver help stolen-host"
-)
-_SESSIONS = (
-    "TLS sessions can stay valid, too; if a program reads ticket keys from a file, replace them before the restart"
-)
-# These warnings follow the result; all others are printed at once. After a login, the thief may be back already.
-LAST_WARNINGS = (
-    NoteCode.CONNECTIONS_STAY_OPEN,
-    NoteCode.ROOTS_READ_AT_START,
-    NoteCode.HOST_CAN_LOG_IN,
-    NoteCode.SUBJECT_CAN_LOG_IN,
-)
+_RESTART = "for {}, no check has seen that the old root is gone; restart such programs, or they may still accept the stolen leaves"
 
 
 class RevocationPrinter:
@@ -52,33 +40,47 @@ class RevocationPrinter:
     holders = HolderPrinter()
 
     def plan(self, report: RevocationStatus, retry: Retry, *, force: bool) -> str:
-        """Return the steps of a dry run, and who would block them."""
-        steps = "\n".join(f"{number}. {step}" for number, step in enumerate(report["Steps"], 1))
-        found = (
-            ["Nothing has changed yet. The plan:", steps]
-            if steps
-            else [f"Nothing is left to do for {self._stolen(report)}."]
-        )
+        """Return the steps of a dry run, who would block them, and the warnings."""
+        found = self._steps(report)
         if force and report["RootIDs"]:
             found.append("With -force, holders that stay behind or unknown are cut off.")
         if "Blockers" not in report or not report["RootIDs"]:
-            return "\n\n".join([*found, *self._holders(report, BEHIND), *self._warnings(report)])
-        if not steps:
-            found[0] = "Nothing has changed yet. The old roots are withdrawn, and the holders have yet to confirm that."
-        found += self._warnings(report)
-        found += named(report["Skipped"], "Holder that is skipped")
-        found += _pods(report)
-        found += [
-            f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]
-        ]
-        return "\n\n".join(without_repeats(found + revocation_blockers(report, retry, self.holders, force=force)))
+            found += self._holders(report, BEHIND)
+        else:
+            found += named(report["Skipped"], "Holder that is skipped")
+            found += _pods(report)
+            found += [
+                f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]
+            ]
+            found += revocation_blockers(report, retry, self.holders, force=force)
+        found.append("\n".join(map(warning_line, warnings_of(report))))
+        return "\n\n".join(self._as_dry_run(report, without_repeats(found)))
 
-    def result(self, report: RevocationStatus, retry: Retry) -> str:
-        """Return the result, then the warnings that were not printed yet."""
-        counts = self.holders.counts(report, Progress.of_revocation(report).skipped)
-        head = "\n".join(["", paint(self._headline(report), _colour(report)), *counts])
-        reminders = "\n".join(self._reminders(report))
-        return "\n\n".join(filter(None, [head, *self._details(report, retry), reminders]))
+    def _steps(self, report: RevocationStatus) -> list[str]:
+        steps = planned(notes_of(report["Steps"], report.get("StepCodes")))
+        return ["\n".join(f"{number}. {step}" for number, step in enumerate(steps, 1))] if steps else []
+
+    def _as_dry_run(self, report: RevocationStatus, paragraphs: list[str]) -> list[str]:
+        if report["Steps"]:
+            return ["The plan:", *paragraphs, DRY_RUN_DONE]
+        return [*paragraphs, self._without_steps(report)]
+
+    def _without_steps(self, report: RevocationStatus) -> str:
+        if "Blockers" in report and report["RootIDs"]:
+            return "Nothing has changed yet. The old roots are withdrawn, and the holders have yet to confirm that."
+        return f"Nothing is left to do for {self._stolen(report)}."
+
+    def result(self, report: RevocationStatus, retry: Retry, told: Told | None = None) -> str:
+        """Return the holders and the advice that were not ``told`` yet, then the warnings, then the result."""
+        warnings = list(map(warning_line, warnings_of(report)))
+        if (unverified := _unverified(report)) and not report["RootIDs"]:
+            warnings.append(warning(_RESTART.format(counted(unverified, "holder"))))
+        end = self.holders.counts(report, Progress.of_revocation(report).skipped)
+        if report.get("IsRepetition") and not report["RootIDs"]:
+            end.append(_REPEATED)
+        end.append(paint(self._headline(report), _colour(report)))
+        paragraphs = [*self._details(report, retry, told or Told()), "\n".join(warnings), "\n".join(end)]
+        return "\n" + "\n\n".join(filter(None, paragraphs))
 
     def hold(self, report: RevocationStatus, retry: Retry) -> str:
         """Return the answer to -hold."""
@@ -97,33 +99,19 @@ class RevocationPrinter:
             again = f"To watch it again, run:\n{retry.adding()}"
         return f"The revocation continues on the servers.\n{again}\nTo put it on hold, run:\n  {hold}"
 
-    def _details(self, report: RevocationStatus, retry: Retry) -> list[str]:
+    def _details(self, report: RevocationStatus, retry: Retry, told: Told) -> list[str]:
         if report["RootIDs"]:
-            return [*self._holders(report, BEHIND), *self._next_steps(report, retry)]
+            return told.news([*self._holders(report, BEHIND, told), *self._next_steps(report, retry)])
         found = self._holders(report, "Holder that is cut off")
         if _has_cut_off(report):
             found.append(_CUT_OFF)
         return without_repeats(found + left_out(report.get("Skipped"), report.get("CutOff"), report.get("Unverified")))
-
-    def _reminders(self, report: RevocationStatus) -> Iterator[str]:
-        notes = warnings_of(report)
-        postponed = [note for note in notes if note.code in LAST_WARNINGS]
-        for note in postponed:
-            if note.code is not NoteCode.ROOTS_READ_AT_START or _may_have_old_roots(report):
-                yield warning(warning_text(note))
-        if (unverified := _unverified(report)) and not report["RootIDs"]:
-            yield warning(_RESTART.format(counted(unverified, "holder")))
-        if len(notes) > len(postponed):
-            yield "The earlier warnings above apply, too."
 
     def _headline(self, report: RevocationStatus) -> str:
         if report["RootIDs"] and is_withdrawn(report):
             return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
         if report["RootIDs"]:
             return "Not finished: services still accept the stolen leaves."
-        return _REPEATED.format(self._success(report)) if report.get("IsRepetition") else self._success(report)
-
-    def _success(self, report: RevocationStatus) -> str:
         if report["ValidUntil"]:
             return f"Revoked: {self._stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
         if _has_cut_off(report):
@@ -139,7 +127,7 @@ class RevocationPrinter:
         files = report.get("Undelivered", ())
         again = retry.adding(*(f"-delivered={name}" for name in files))
         if not report.get("Finishes"):
-            return [self._manual_steps(report, again, retry)]
+            return self._manual_steps(report, again, retry)
         found = [f"The last step has failed: {report['Fault']}"] if report["Fault"] else []
         if files:
             found.append(f"When these partners have the new file, run:\n{again}")
@@ -148,7 +136,7 @@ class RevocationPrinter:
         # By now, a holder that merely takes too long blocks, too.
         return found + ways_past({**report["Blockers"], "Total": awaited_count(report) - len(files)}, retry)
 
-    def _manual_steps(self, report: RevocationStatus, again: str, retry: Retry) -> str:
+    def _manual_steps(self, report: RevocationStatus, again: str, retry: Retry) -> list[str]:
         lines = ["Repair these holders (caserver help host-problem). Then run:", again] if report["Behind"] else []
         if any(holder.get("HostID") for holder in report["Behind"]):
             lines.append("If one of these hosts is lost or stolen, give its name to `caserver revoke -host`, too.")
@@ -158,29 +146,24 @@ class RevocationPrinter:
             )
         if report["Unknown"]:
             lines.append("Check that your services have new leaves, as with `caserver doctor -tls`.")
-        return "\n".join(
-            [*lines, "To cut off those that are left, until they have new leaves, run:", retry.adding("-force")]
-        )
+        force = f"To cut off those that are left, until they have new leaves, run:\n{retry.adding('-force')}"
+        return ["\n".join(lines), force] if lines else [force]
 
     def _stolen(self, report: RevocationStatus) -> str:
         return ", ".join(map(_without_id, stolen_of(report)))
 
-    def _holders(self, report: RevocationStatus, title: str) -> list[str]:
+    def _holders(self, report: RevocationStatus, title: str, told: Told | None = None) -> list[str]:
         """Name the holders that are behind, and were not skipped."""
         vanished = report["Blockers"]["Vanished"] if "Blockers" in report else 0
         behind = [holder for holder in report["Behind"] if not holder.get("IsSkipped")]
-        found = self.holders.listed(behind, awaited_count(report), title, vanished=vanished)
+        found = self.holders.listed(behind, awaited_count(report), title, vanished=vanished, told=told)
         found += unknown_holders(report["Unknown"], "the old roots")
         return found + _pods(report)
 
-    def _warnings(self, report: RevocationStatus) -> list[str]:
-        lines = [f"  {warning_text(note)}" for note in warnings_of(report)]
-        return ["\n".join(["Warnings:", *lines])] if lines else []
 
-
-def warning_text(note: Note) -> str:
-    """Return the text of a warning."""
-    return f"{note}. {_SESSIONS}" if note.code is NoteCode.CONNECTIONS_STAY_OPEN else note
+def warning_line(note: Note) -> str:
+    """Return the line of a warning. Older servers leave TLS sessions out of theirs on open connections."""
+    return warning(OPEN_CONNECTIONS if note.code is NoteCode.CONNECTIONS_STAY_OPEN else note)
 
 
 def _without_id(stolen: Note) -> str:
@@ -198,15 +181,6 @@ def _colour(report: RevocationStatus) -> Colour:
 def _unverified(report: RevocationStatus) -> int:
     """Count the holders in whose programs nobody has seen that the old roots are gone."""
     return report["Unverified"]["Total"] if "Unverified" in report else report.get("Unchecked", 0)
-
-
-def _may_have_old_roots(report: RevocationStatus) -> bool:
-    """Return whether a program that reads roots only at its start may have gone unnoticed."""
-    if report["RootIDs"]:
-        return True
-    if "Unverified" in report:
-        return bool(report["Unverified"]["Total"])
-    return not _are_all_verified(report)
 
 
 def _are_all_verified(report: RevocationStatus) -> bool:

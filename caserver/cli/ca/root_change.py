@@ -57,11 +57,11 @@ def _csr(parsed: Parsed, environ: Mapping[str, str]) -> int:
     if "subject" in parsed.given:  # an empty one may be an empty variable of a script; the server refuses it
         query["subject"] = parsed.text("subject")
     made = API(parsed, environ).ask(Phrase("Error with the CSR"), routes.PUT_CA_CSR, query=query)
+    warn(made.get("Warnings") or [])
     if parsed.text("format") == "json":
         say(as_json(made))
     else:
         say(made["CSR"].rstrip() or "CSR discarded!")
-    warn(made.get("Warnings") or [])
     return 0
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import rotation_blockers
 from caserver.cli.ca.change import FORMAT, WITHOUT_CROSS_SIGNING, Change, exit_code
@@ -16,11 +15,7 @@ from caserver.cli.ca.plan_texts import ROTATED, PlanPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
-from caserver.cli.printers.output import complain, escaped, say
-from caserver.cli.printers.results import narrate
-
-if TYPE_CHECKING:
-    from caserver.common.answers.holders import Holders
+from caserver.cli.printers.output import complain, escaped
 
 _WAIT = Flag(
     "wait",
@@ -41,38 +36,35 @@ def _rotate(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) ->
     following.require_presence(before)
     plan = change.send(api)
 
-    warnings = printer.rotation(parsed, plan)
+    if exit_code(plan) or not following.waits:
+        printer.rotation(parsed, plan)
+        return exit_code(plan)
+    warnings = printer.rotation_before_wait(parsed, plan)
     try:
-        return exit_code(plan) or _follow(parsed, api, before, following, printer)
-    finally:
-        if warnings:
-            say(warnings)
+        holders = wait_for_holders(parsed, api, following, printer.holders, before, warnings)
+    except (KeyboardInterrupt, CommandFailed) as exc:
+        for line in warnings:
+            complain(line)
+        if isinstance(exc, KeyboardInterrupt):
+            complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
+        raise
+    return 0 if is_done(holders, skips_away=following.skips_away) else 1
 
 
 def _plan(parsed: Parsed, api: API, change: Change, following: Following, printer: PlanPrinter) -> int:
     plan = change.send(api)
-    printer.change(parsed, plan, ROTATED)
-    if code := exit_code(plan):
-        return code
+    blockers = [] if exit_code(plan) else _blockers(parsed, api, following)
+    printer.change(parsed, plan, ROTATED, blockers)
+    return exit_code(plan)
+
+
+def _blockers(parsed: Parsed, api: API, following: Following) -> list[str]:
     holders = None
     with suppress(CommandFailed):  # the plan also works with servers that know no holders
         holders = holders_of(api, TOO_OLD)
     following.require_presence(holders)
     retry = Retry(same_line("caserver rotate", parsed))
-    if holders and (paragraphs := rotation_blockers(escaped(holders), retry, skips_away=following.skips_away)):
-        narrate(parsed, "\n" + "\n\n".join(paragraphs))
-    return 0
-
-
-def _follow(parsed: Parsed, api: API, before: Holders | None, following: Following, printer: PlanPrinter) -> int:
-    if not following.waits:
-        return 0
-    try:
-        holders = wait_for_holders(parsed, api, following, printer.holders, before)
-    except KeyboardInterrupt:
-        complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
-        raise
-    return 0 if is_done(holders, skips_away=following.skips_away) else 1
+    return rotation_blockers(escaped(holders), retry, skips_away=following.skips_away) if holders else []
 
 
 def commands(printer: PlanPrinter) -> tuple[Command, ...]:
@@ -81,6 +73,7 @@ def commands(printer: PlanPrinter) -> tuple[Command, ...]:
         Command(
             words="rotate",
             description="Replace the root CA by a new root with the same settings. Services keep working, and get new leaves. "
+            "Afterwards, restart programs that read roots only at their start, such as etcd and Mosquitto. "
             "If you supplied the root, or use your company's root, the new root is a generated, self-signed root. With Vault, the new default issuer at RootPKIPath becomes the root.",
             example="caserver rotate -dry-run",
             flags=api_flags(DRY_RUN, _WAIT, SKIP_AWAY, WITHOUT_CROSS_SIGNING, FORMAT),

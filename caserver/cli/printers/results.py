@@ -8,6 +8,7 @@ from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.printers.output import DocumentT, as_json, complain, say, show
 from caserver.cli.wording.printer import printer
 
+DRY_RUN_DONE = "This is a dry run: nothing was changed."
 HERE, ADMIN_SHELL = "this machine", "admin shell"
 # The flag of the commands that set up a machine.
 SETUP_FORMAT = Flag(

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 class FrozenHolderPrinter(HolderPrinter):
     """Describes holders as release 0.4.0 did."""
 
+    _always_lists = True  # scripts may read the rows of a blocked command
+
     def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
         if "Confirmed" not in report:
             return []

@@ -21,6 +21,9 @@ class FrozenRevocationPrinter(RevocationPrinter):
 
     holders = FrozenHolderPrinter()
 
+    def _as_dry_run(self, report: RevocationStatus, paragraphs: list[str]) -> list[str]:
+        return ["Nothing has changed yet. The plan:" if report["Steps"] else self._without_steps(report), *paragraphs]
+
     def _stolen(self, report: RevocationStatus) -> str:
         return ", ".join(report["Stolen"])
 

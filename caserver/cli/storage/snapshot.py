@@ -86,18 +86,15 @@ def print_saved(parsed: Parsed, saved: Saved, as_text: Callable[[Saved], str]) -
         text = as_json(facts | ({"Checks": as_documents(saved.checks)} if saved.checks else {}))
     else:
         text = as_text(saved)
-    (complain if is_stream(saved.file) else say)(text)  # standard output may have the snapshot
     for check in saved.checks:
         if check.remedy:
             complain(f"Warning: {check.result}\n{check.remedy[0].upper()}{check.remedy[1:]}")
+    (complain if is_stream(saved.file) else say)(text)  # standard output may have the snapshot
 
 
 def _saved_text(saved: Saved) -> str:
     done = "Saved" if saved.is_doubtful else "Saved and verified"
-    return (
-        f"{done} the backup {saved.file} ({ceil(saved.size / 1000)} kB).\n"
-        "A restore also needs the cluster secret. Keep a copy of that secret in another place."
-    )
+    return f"{done} the backup {saved.file} ({ceil(saved.size / 1000)} kB)."
 
 
 def _is_cluster_of_shell(parsed: Parsed) -> bool:
@@ -125,10 +122,10 @@ def restore(parsed: Parsed, environ: Mapping[str, str], *, success: str) -> None
         lines.append(table([_COLUMNS, *([change[name] for name in _COLUMNS] for change in report["Changes"])]))
     elif report and dry_run:
         lines.append("No root, token, policy or host returns or vanishes.")
-    show_data(parsed, {"DryRun": dry_run, **(report or {})}, lambda _: "\n".join(lines))
     if report:
         for sentence in report.get("Warnings", ()):
             complain(f"Warning: {sentence}")
+    show_data(parsed, {"DryRun": dry_run, **(report or {})}, lambda _: "\n".join(lines))
 
 
 def _send_backup(parsed: Parsed, environ: Mapping[str, str], source: Path) -> RestoreReport | None:

@@ -36,9 +36,9 @@ def inspect(parsed: Parsed, _: Mapping[str, str]) -> None:
         raise unopened(source, exc) from exc
     except InvalidArchive as exc:
         raise ActionFailed(Action("verify the backup"), exc) from exc
-    show_data(parsed, facts, _rows)
     if state and not meta.seal:
         complain("Warning: the snapshot has no seal, so caserver cannot restore it")
+    show_data(parsed, facts, _rows)
 
 
 def _facts(meta: Meta) -> dict[str, object]:

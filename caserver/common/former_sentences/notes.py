@@ -40,7 +40,6 @@ _SENTENCES = (
     ),
     (NoteCode.REMOVE_ROOT, r"Remove the root (?P<root>\S+) from the trust bundle\."),
     (NoteCode.CONNECTIONS_STAY_OPEN, r"connections that are open stay open.*"),
-    (NoteCode.ROOTS_READ_AT_START, r"programs that read roots only at their start.*"),
     (NoteCode.HOST_CAN_LOG_IN, r"the token comes from a login of the host .* -host=(?P<host>\S+)"),
     (
         NoteCode.SUBJECT_CAN_LOG_IN,
@@ -48,8 +47,6 @@ _SENTENCES = (
     ),
     (NoteCode.SUBJECT_CAN_LOG_IN, r"the token comes from a login.*"),  # release 0.3.0
     (NoteCode.BACK_UP_AFTERWARDS, r".*after the withdrawal, run: .*"),
-    (NoteCode.RESTART_FOR_ROOTS, r"Programs that read roots only at their start.*"),
-    (NoteCode.REJECTION_WITHOUT_RESTART, r"Otherwise they reject leaves.*"),
     (
         NoteCode.RESTART_PODS,
         r"  (?P<command>kubectl .*?|# replace by hand:)(?P<workloads>(?: \S+/\S+)+)(?:  # (?P<comment>.+))?",

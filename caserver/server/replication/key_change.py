@@ -217,7 +217,7 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[Note, ...]:
     hosts = f"Hosts that have not logged in since this server got the new secret, and may lack the new CA: {behind} of {joined}."
     if behind:
         hosts += (
-            " Wait with the removal: running hosts log in after round 2, those of older releases every half hour. "
+            " Wait with the removal: running hosts log in after round 2, at the latest within half an hour. "
             "A host that stays off until the removal needs a new join string."
         )
     machines = (

@@ -211,7 +211,7 @@ async def test_the_plan_has_the_warnings_of_the_single_commands(site):
 
     for text in (
         "clients that connect to 192.0.2.1, db.example.org refuse the new leaves",
-        "these services have no live leaf; check their names: bd\n",
+        "These services have no leaf yet: bd.\n",
         "verifiers that expect the issuer https://id.example.org refuse new tokens",
         "of the auth method github is open to other customers of GitHub",
         "auth method m1: without BoundIssuer",
@@ -277,7 +277,7 @@ async def test_a_moving_name_that_has_a_third_owner_changes_nothing(any_site):
 async def test_a_name_that_valid_leaves_of_a_former_owner_have_needs_consent(any_site):
     await grant(any_site.world, "db", DNSNames=["x.org"])
     await names(any_site.world, "db")
-    assert "no live leaf" not in (await any_site.apply('service "db" { ttl = "1h" }')).out
+    assert "no leaf yet" not in (await any_site.apply('service "db" { ttl = "1h" }')).out
 
     assert "leaves of the service db may have x.org until" in await any_site.refused(
         'service "b" { dns_names = "x.org" }'

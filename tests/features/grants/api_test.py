@@ -113,7 +113,7 @@ async def test_a_service_beside_the_csr_needs_its_permission(world):
 async def test_the_shortest_of_wish_grant_and_setting_is_the_lifetime(world):
     plan = read(await grant(world, TTL="2h"))
 
-    assert "outage of the CA of 54m with an agent or Identity, and of 12m with" in plan["Effects"][1]
+    assert "outage of the CA of 54m with an agent or Identity, and of 12m with" in plan["Effects"][-1]
     assert [content(await signed(world, TTL=each))[2] for each in ("10m", "3h")] == [600, 2 * HOUR]
     read(await update(world, LeafCertTTL="1h"))
     assert content(await signed(world))[2] == HOUR

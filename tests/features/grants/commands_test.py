@@ -79,7 +79,7 @@ async def test_a_service_that_is_named_like_a_command_keeps_its_name(world, caps
     assert await asyncio.to_thread(main, ["services", "set", "caserver agent", "-dns=a.org"], environ) == 0
 
     out, err = capsys.readouterr()
-    assert "Warning: caserver agent has no live leaf" in err
+    assert "caserver agent has no leaf yet" in out
     assert "caserver server" not in out + err
 
 

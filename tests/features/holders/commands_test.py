@@ -56,7 +56,7 @@ async def test_dry_runs_and_doctor_name_the_blockers_until_they_are_dismissed(ru
             False,
             False,
         )
-        assert plan.endswith(f"\n  caserver {words} {flags}\n")
+        assert f"\n  caserver {words} {flags}\n" in plan
         assert "block" not in await run(f"{words} {flags} -dry-run")
     vanished, blocked = await findings(run)
     assert (vanished["IsWarning"], blocked["IsWarning"], "host off-1" in blocked["Result"]) == (True, True, True)

@@ -332,7 +332,7 @@ WAITS_FOR = {
     "cannot report": "holders that cannot report",
     "serves the bundle": "readers of the bundle endpoint",
     "is behind": "holders that are behind and do not report",
-    "does not exist": "unknown holders (no reporting holder would remain)",
+    "does not exist": "new leaves (no other workload agent would confirm them)",
     "was restored": "unknown holders (a backup was restored)",
     "was deleted": "unknown holders (a host or token was deleted)",
 }
@@ -394,7 +394,7 @@ async def test_without_holders_doctor_does_not_say_that_some_cannot_report(run):
     text = await run("connect ca doctor")
 
     assert "0 unable to report\n" in text
-    assert "30 s for unknown holders (no reporting holder would remain)" in text
+    assert "30 s for new leaves (no other workload agent would confirm them)" in text
 
 
 @pytest.mark.slow

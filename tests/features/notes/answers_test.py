@@ -44,7 +44,7 @@ async def test_the_revocation_of_a_host_names_the_host_and_the_root(fleet):
     identity = {"kind": "host", "id": host.id, "name": "web-1"}
     assert plan["Stolen"] == first["DeleteStolen"] == repeated["Stolen"] == identity
     assert plan["ReplaceRoot"]["root"] == first["ReplaceRoot"]["root"] == plan["RemoveRoot"]["root"] == root
-    assert {"ConnectionsStayOpen", "RootsReadAtStart"} <= first.keys() & repeated.keys()
+    assert "ConnectionsStayOpen" in first.keys() & repeated.keys()
 
 
 async def test_the_revocation_of_a_service_names_it(fleet):
@@ -86,7 +86,7 @@ async def test_the_revocation_of_the_token_of_a_host_names_that_host(fleet):
 async def test_the_plan_of_a_rotation_has_a_code_for_each_step(fleet):
     plan = read(await put(fleet.world, "/v1/connect/ca/rotate?plan"))
 
-    assert agreed(plan).keys() == {"RestartForRoots", "RejectionWithoutRestart"}
+    assert agreed(plan) == {}
     assert plan["StepCodes"][0] == {"Code": "GenerateRoot", "Values": {"key_type": "ec", "bits": 256}}
 
 

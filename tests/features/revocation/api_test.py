@@ -49,9 +49,8 @@ async def test_the_stolen_leaf_ends_and_honest_leaves_work_throughout(flag, lead
         assert [each.distrusted for each in barred_roots(fleet.state).values()] == [flag == "all"]
         warnings = " ".join(report["Warnings"])
         assert "connections that are open" in warnings
-        assert "whose agent does not run" in warnings
-        assert "read roots only at their start" in warnings
-        assert ("must make a new key" in warnings) == (flag == "service")
+        assert "holders that send no reports" in warnings
+        assert "own CSR" not in warnings  # the servers know these keys, and refuse them
         assert fleet.world.clock.now().timestamp() - fleet.state.active_root.activated_at == 30 + 2 * 7
 
 

@@ -66,14 +66,6 @@ def test_a_repeated_command_finds_the_deleted_host_by_the_beginning_of_its_id(se
     assert f"host={HOST}" in server.asked[-1].target
 
 
-def test_the_code_of_a_warning_decides_when_it_is_printed(run):
-    warnings = {"Warnings": ["late", "early"], "WarningCodes": [coded("SubjectCanLogIn"), coded("Other")]}
-
-    text = run("revoke -continue", DONE | warnings)
-
-    assert text.index("Warning: early") < text.index("Revoked") < text.index("Warning: late")
-
-
 def test_the_result_has_the_warnings_of_all_answers_with_their_codes():
     first = OPEN | {"Warnings": ["one"], "WarningCodes": [coded("ConnectionsStayOpen")]}
     last = DONE | {"Warnings": ["two"], "WarningCodes": [coded("RootsReadAtStart")]}
@@ -106,11 +98,4 @@ def test_a_holder_that_spells_a_command_keeps_its_name(run):
 def test_advice_for_later_does_not_delay_a_withdrawal(run):
     plan = {"Warnings": ["nonsense"], "WarningCodes": [coded("BackUpAfterwards")]}
 
-    assert run("roots withdraw ab", plan) == "Root withdrawn!\n"
-
-
-def test_a_rotation_turns_the_effect_on_programs_into_a_warning(run):
-    rotation = {"FromRootID": "aa", "ToRootID": "bb", "Leaves": 0, "OldRootRemovedAt": None}
-    plan = {"Rotation": rotation, "Warnings": [], "Effects": ["nonsense"], "EffectCodes": [coded("RestartForRoots")]}
-
-    assert run("rotate", plan).startswith("Root rotated: aa -> bb\n\nWarning: restart programs")
+    assert run("roots withdraw ab", plan) == "Warning: nonsense\n\nRoot withdrawn!\n"

@@ -104,7 +104,9 @@ def test_a_plan_is_one_request(server, capsys):
 
     shown = capsys.readouterr().out
     assert queries(server) == ["host=web+1&plan=true"]
-    assert all(each in shown for each in ("2. Replace it.", "web-2", "and 2 more", "a server is down", "  mind this"))
+    assert all(
+        each in shown for each in ("2. Replace it.", "web-2", "and 2 more", "a server is down", "Warning: mind this")
+    )
     assert "\x1b" not in shown
 
 
@@ -127,11 +129,11 @@ def test_a_pipe_gets_each_line_before_the_next_request(server):
             requests_so_far[bytes(data)] = len(queries(server))
             return len(data)
 
-    server.answers_in_turn(json.dumps(READY | {"Warnings": ["mind this"]}), json.dumps(READY))
+    server.answers_in_turn(json.dumps(READY | {"Steps": ["Delete it."]}), json.dumps(READY))
     with redirect_stdout(io.TextIOWrapper(Pipe())):
         assert revoke(server, "-continue", "-settle=0s") == 0
 
-    assert requests_so_far[b"Warning: mind this\n"] == 1
+    assert requests_so_far[b"Done: Delete it.\n"] == 1
 
 
 def test_leaves_that_stay_valid_are_not_called_refused(server, capsys):
@@ -304,7 +306,7 @@ def test_an_interruption_loses_no_warning(server, capsys):
 
     assert revoke(server, "-host=web-1", "-settle=0s") == 1
 
-    shown = capsys.readouterr().out
+    shown = capsys.readouterr().err
     assert (shown.count("Warning: mind"), "\x1b" in shown) == (1, False)
 
 

@@ -26,8 +26,8 @@ async def made(world: World, *services: str, **members: Any) -> dict[str, Any]:
     return found
 
 
-def proof(world: World, key: ec.EllipticCurvePrivateKey = KEY, *, later: int = 0) -> str:
-    return make_proof(key, int(world.clock.now().timestamp()) + later)
+def proof(world: World, key: ec.EllipticCurvePrivateKey = KEY, *, later: int = 0, release: str = "") -> str:
+    return make_proof(key, int(world.clock.now().timestamp()) + later, {"release": release} if release else None)
 
 
 async def join(world: World, shown: str, join_token: str = "") -> Response:

@@ -4,6 +4,7 @@ import asyncio
 import json
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from importlib.metadata import version
 from urllib.parse import urlencode
 
 from caserver.cli.frame.flags import CommandFailed
@@ -143,7 +144,7 @@ class Fleet:
         return self.world.leader_log.state
 
     async def agent(self, name, service="web", **settings):
-        return await self.reporting(await self.host(name, service), **settings)
+        return await self.reporting(await self.host(name, service, release=version("caserver")), **settings)
 
     async def reporting(self, holder, **settings):
         """Let a holder report from now on."""
@@ -192,9 +193,9 @@ class Fleet:
     async def survey(self):
         return read(await get(self.world, "/v1/connect/ca/holders"))
 
-    async def host(self, name, service="web"):
+    async def host(self, name, service="web", *, release=""):
         host = await made(self.world, service, HostName=name)
-        token = read(await join(self.world, proof(self.world, new_key()), host["JoinToken"]))
+        token = read(await join(self.world, proof(self.world, new_key(), release=release), host["JoinToken"]))
         return await self.holder(service, token["SecretID"], host["ID"])
 
     async def token(self, service="web"):

@@ -12,7 +12,7 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import short_duration
-from caserver.common.text.quoting import first_few, last_argument
+from caserver.common.text.quoting import last_argument
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.spiffe import check_service_name
@@ -30,7 +30,7 @@ from caserver.server.state.stored.commands import RenewService, SetKeyGrant, Set
 from caserver.server.state.stored.model import CAState, RequestRecord, ServiceGrant
 from caserver.server.state.stored.results import Applied
 from caserver.server.state.views.denial import LastExpiries
-from caserver.server.state.views.hosts import host_title
+from caserver.server.state.views.hosts import late_agents_warning
 from caserver.server.state.views.leaf_contents import check_ttl, settings_of
 from caserver.server.state.views.versions import grant_checksum, require_version
 
@@ -93,7 +93,7 @@ class ServiceGrants:
                 return GrantChanged(
                     state.index, grant, (Note(NoteCode.NOTHING_CHANGES, "Nothing changes."),), (), key_type or UNSET
                 )
-        effects = (*trial_lines, *self._effects(state, request.service, former, grant))
+        effects = (*trial_lines, *self._effects(state, request, former, grant, ends))
         warnings = (*trial_warnings, *_warnings(state, request, former, grant, ends, now))
         result = Applied(state.index) if request.dry_run else await attempt.submit(command)
         if not isinstance(result, Applied):
@@ -122,13 +122,18 @@ class ServiceGrants:
             self._counted = occasion, live, (leaves := self._reissued(state))
         return renew_window(state, leaves)
 
-    def _effects(self, state: CAState, service: str, former: ServiceGrant, grant: ServiceGrant) -> Iterator[Note]:
+    def _effects(
+        self, state: CAState, request: _Request, former: ServiceGrant, grant: ServiceGrant, ends: int | None
+    ) -> Iterator[Note]:
+        """``ends`` is when the last leaf of the service expires."""
+        service = request.service
         within, longest = ceil(self._window(state)) + _NOTICE, settings_of(state).leaf_ttl
-        yield Note(
-            NoteCode.LEAVES_FOLLOW,
-            f"Running agents since 0.3.0 and the caches of the servers take new keys and leaves within {within} s.",
-            seconds=within,
-        )
+        if ends is not None:
+            text = f"Running agents and the caches of the servers take new keys and leaves within {within} s."
+            yield Note(NoteCode.LEAVES_FOLLOW, text, seconds=within)
+        if ends is not None and isinstance(request, RenewLeaves):
+            until = format_time(ends)
+            yield Note(NoteCode.FORMER_KEYS_STAY_VALID, f"The former keys work until {until}.", until=until)
         pods = [each for each in self._pod_leaves(state) if each.service == service]
         yield from PodWait.of(pods, epoch_seconds(self._clock)).lines()
         if grant.ttl != former.ttl:
@@ -178,17 +183,11 @@ def _warnings(
             f"{service} is denied, so it gets no new leaf before: caserver services allow {last_argument(service)}",
             service=service,
         )
-    if ends is None:
+    if ends is None:  # `apply` decides by this code whether a lost name is free at once
         yield Note(
             NoteCode.NO_LIVE_LEAF,
             f"{service} has no live leaf; if you expected one, check the name",
             services=[service],
-        )
-    elif isinstance(request, RenewLeaves):
-        yield Note(
-            NoteCode.FORMER_KEYS_STAY_VALID,
-            f"the former keys work until {format_time(ends)}; if one was stolen, run `caserver revoke` with -service",
-            until=format_time(ends),
         )
     elif lost := [each.name for each in former.claims if each not in grant.claims]:
         yield Note(
@@ -199,19 +198,8 @@ def _warnings(
         )
     added = [each for each in grant.claims if each not in former.claims]
     yield from (*sharing_warnings(state, added, "", now), *address_warnings(state, added))
-    if hosts := _older_agents(state, service):
-        yield Note(
-            NoteCode.OLDER_AGENTS_FOLLOW_LATE,
-            f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(hosts)}",
-            hosts=hosts,
-        )
-
-
-def _older_agents(state: CAState, service: str) -> list[str]:
-    """Return the hosts of a service whose agents name no release."""
     names = {service, service.removesuffix("-sidecar-proxy")}
-    hosts = (each for each in state.acl.hosts.values() if each.contacts and not each.contacts[0].release)
-    return sorted(host_title(each) for each in hosts if not names.isdisjoint(each.services))
+    yield from late_agents_warning(host for host in state.acl.hosts.values() if not names.isdisjoint(host.services))
 
 
 def _outage_text(ttl: int) -> Note:

@@ -140,7 +140,7 @@ class JWTKeys:
             return ()
         await attempt.commit_once(SetJWTSettings(caller.request_id, epoch_seconds(self._clock), former, settings))
         _log.warning("JWT-SVIDs configured" if settings else "JWT-SVIDs turned off", source=caller.source)
-        return tuple(change_warnings(state, former, settings))
+        return tuple(change_warnings(state, former, settings)) if settings else ()  # only a plan warns of the erasure
 
     async def _rotate(self, write: Write, request: RotateJWTKey) -> IssuerChanged:
         decide = partial(self._rotate_now, request)

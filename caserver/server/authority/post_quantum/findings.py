@@ -35,7 +35,7 @@ _CLIENTS = (
     "tls_maximum_protocol_version: TLSv1_3, and {} in signature_algorithms"
 )
 _SILENT = "its agent did not answer the trial"
-_NO_REPORTS = "it sends no reports, like pods, `caserver cert` and agents before release 0.4.0"
+_NO_REPORTS = "it sends no reports, like pods and `caserver cert`"
 _GAPS = "some leaves have no record of their holders"
 _READERS = f"a program has lately read /.well-known/spiffe-bundle, which will fail: {NO_BUNDLE_FORM}"
 _TRUSTING = f"another caserver has lately fetched our roots as a partner, which will fail: {NO_BUNDLE_FORM}"

@@ -55,17 +55,6 @@ from caserver.server.state.views.links import NewChains, offered
 from caserver.server.state.views.partner_views import rotation_warnings
 
 _ORDER = tuple(Effect)  # smallest effect first
-# Not one of the warnings, which scripts expect to be empty for an ordinary rotation.
-_RESTARTS = (
-    Note(
-        NoteCode.RESTART_FOR_ROOTS,
-        "Programs that read roots only at their start, such as etcd and Mosquitto, need a restart or exec_roots.",
-    ),
-    Note(
-        NoteCode.REJECTION_WITHOUT_RESTART,
-        "Otherwise they reject leaves as soon as these have no cross-signed certificate: caserver help workload",
-    ),
-)
 
 
 class PlannedChange(Struct, frozen=True):
@@ -226,8 +215,6 @@ def _way_back_warnings(
 
 def _effects_on_holders(decision: _Decision, pods: PodWait) -> Iterator[Note]:
     """Yield the lines that say which programs and pods need attention after the change."""
-    if decision.rotation and decision.state.active_root:
-        yield from _RESTARTS
     if decision.has_new_chain:
         yield from chain_effect(decision.new)
     has_new_names = decision.stored.effective.naming != decision.intent.configuration.effective.naming

@@ -18,6 +18,7 @@ from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import Effect, RootChange
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.stored.model import CARoot, CAState, Effective
+from caserver.server.state.views.hosts import late_agents_warning
 from caserver.server.state.views.lineage import Lineage, lineage
 
 _PROVE = Note(NoteCode.PROVE_CHAINS, "Prove by TLS handshakes in memory that old and new proxies accept each other.")
@@ -65,7 +66,7 @@ def _leaf_keys(wanted: Effective, window: int) -> str:
         return "LeafKeyType has no effect without an ML-DSA root."
     return (
         f"Leaves get {wanted.leaf_key_type or 'P-256'} keys within {window} s, unless their service has its own key type. "
-        "Pods, agents before release 0.4.0 and other clients that send CSRs keep their key types."
+        "Pods and other clients that send their own CSRs keep their key types."
     )
 
 
@@ -78,11 +79,13 @@ def _subject(wanted: Effective, window: int) -> str:
     change = (
         f"get the subject CN={template_of(wanted.subject_domain)}" if wanted.subject_domain else "lose their subject"
     )
-    return f"Leaves {change} within {window} s; those of agents before release 0.3.0 at their next renewal."
+    return f"Leaves {change} within {window} s."
 
 
 def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int) -> Iterator[Note]:
     """Warn of the clients that lose a name, and of the services that cannot log in with another LeafCommonName."""
+    if former.subject_domain != wanted.subject_domain:
+        yield from late_agents_warning(state.acl.hosts.values())
     if lost := [template_of(each) for each in former.leaf_domains if each not in wanted.leaf_domains]:
         yield Note(
             NoteCode.TEMPLATE_NAMES_LOST,

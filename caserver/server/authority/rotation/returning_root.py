@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
+from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate, uri_sans
@@ -24,6 +25,7 @@ from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.removals import ROOTS_LEVEL, barred_roots
 from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, RootID
 from caserver.server.state.views.held_keys import held_below, key_of
+from caserver.server.state.views.hosts import with_oldest_agent
 
 _COMMAND = "caserver roots install-chain -allow-withdrawn-root"
 
@@ -133,10 +135,12 @@ def return_warnings(state: CAState, root_pem: str, chain: Sequence[str]) -> tupl
         root=root_id,
         after=after,
     )
+    if not (root_id in barred_roots(state) and (hosts := with_oldest_agent(state.acl.hosts.values()))):
+        return (unchecked,)
     older = Note(
         NoteCode.OLDER_CLIENTS_REFUSE_ROOT,
         "workload agents and Python clients of release 0.2.0 that saw the withdrawal refuse this root, and get no new "
-        "leaf; upgrade them first, or give a new certificate for the key of the root",
+        f"leaf; first upgrade them on {first_few(hosts)}, or give a new certificate for the key of the root",
         root=root_id,
     )
-    return (unchecked, older) if root_id in barred_roots(state) else (unchecked,)
+    return unchecked, older

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from caserver.common.note_codes import NoteCode
-from caserver.common.notes import Note
+from caserver.common.notes import OPEN_CONNECTIONS, Note
 from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
@@ -22,6 +22,7 @@ from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.ca import DistrustRoot, RotateRoot
 from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.name_bars import ways_back
 from caserver.server.state.machine.removals import removals_of
@@ -34,7 +35,7 @@ from caserver.server.state.views.contacts import successors
 from caserver.server.state.views.hosts import find_host, host_title, is_host_name
 from caserver.server.state.views.key_fates import key_warnings
 from caserver.server.state.views.lifecycle import is_replaceable
-from caserver.server.state.views.partner_views import reader_warnings, revocation_warnings
+from caserver.server.state.views.partner_views import may_trust, reader_warnings, revocation_warnings
 
 _SHOWN_MAX = 64  # characters of an unknown name
 _BY_SERVICE = "an ID must be complete. If it was deleted, end its leaves with `caserver revoke -service`, for each of its services"
@@ -45,13 +46,9 @@ REPEATED = Note(
     "this continues an earlier revocation, and does not end leaves under the new root; if the same name was stolen "
     'again, run the command once more after a run has printed "Revoked"',
 )
-_OPEN = Note(
-    NoteCode.CONNECTIONS_STAY_OPEN,
-    "connections that are open stay open; restart the services that the thief may have called",
-)
 _UNSEEN = Note(
     NoteCode.HOLDERS_UNSEEN,
-    "an older host whose agent does not run, and any other holder that cannot report, may keep the old roots unnoticed",
+    "holders that send no reports may keep the old roots unnoticed; restart their programs with the new roots",
 )
 _UNAWAITED = {
     Reason.REPLACED: (
@@ -62,11 +59,6 @@ _UNAWAITED = {
     Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
     Reason.OTHER_PROTOCOL: "check cannot speak the protocol of these programs, so nobody has seen their roots",
 }
-_AT_START = Note(
-    NoteCode.ROOTS_READ_AT_START,
-    "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves and reject the new "
-    "ones until you restart them, unless exec_roots does that",
-)
 
 
 def newly_stolen(state: CAState, wanted: Stolen, now: int) -> Stolen | None:
@@ -223,7 +215,8 @@ def limits(state: CAState, mode: ACLMode) -> list[Note]:
         found.append(
             Note(
                 NoteCode.ACLS_ALLOW_THIEF,
-                "ACLs do not deny by default, so a thief who reaches a server gets new leaves without a token",
+                "ACLs do not deny by default, so an attacker who reaches a server gets new leaves without a token; "
+                "see `caserver help production`",
             )
         )
     if revocation and revocation.valid_until:
@@ -244,17 +237,16 @@ def limits(state: CAState, mode: ACLMode) -> list[Note]:
             )
         )
     found += key_warnings(state, (root for root in state.roots if revocation and root.id in revocation.root_ids))
-    return [*found, _OPEN, *revocation_warnings(state)] if revocation and revocation.root_ids else found
+    return [*found, OPEN_CONNECTIONS, *revocation_warnings(state)] if revocation and revocation.root_ids else found
 
 
 def blind_spots(
     state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool
 ) -> list[Note]:
     """Say what the holders cannot confirm. ``has_details``: the caller shows the lists of unverified holders itself."""
-    evidence = verdict.evidence
-    has_unseen = evidence.has_unseen or not evidence.reporting_hosts
-    found = [_UNSEEN] if has_unseen else []
-    found += [_AT_START] if has_unseen or evidence.unverified or evidence.behind else []
+    # With details, the lists name each holder without reports. Only partners and unknown holders are in no list.
+    is_unlisted = census.has_gaps or any(map(may_trust, partners_of(state))) or not has_details
+    found = [_UNSEEN] if verdict.evidence.has_unseen and is_unlisted else []
     found += [AFTER_RESTORE] if census.restored.intersection(going) else []
     found += reader_warnings(state) if verdict.has_readers else []
     deleted = census.deleted_under(going)
@@ -347,17 +339,7 @@ def _ended_ways(state: CAState, stolen: Stolen) -> list[Note]:
 def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
     token = state.acl.tokens.get(stolen.id) if stolen.kind == "token" else None
     if stolen.kind == "service":
-        return [
-            Note(
-                NoteCode.THIEF_MAY_HAVE_CREDENTIALS,
-                "a thief who also has the key of the host, or a token, gets new leaves: then use -host or -accessor-id",
-            ),
-            Note(
-                NoteCode.OWN_CSR_NEEDS_NEW_KEY,
-                "a program that sends its own CSR must make a new key; the servers cannot refuse a copied key whose leaf "
-                "came from Vault or an earlier release, or has left a full ledger",
-            ),
-        ]
+        return _unknown_keys(state, stolen.id)
     if stolen.kind == "host":
         found = _group_warnings(same_group(state.acl, stolen.id)) + _lost_names(state.acl.host(stolen.id))
         # A machine can lie about its past, so the operator decides.
@@ -370,26 +352,33 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
             for old, new in sorted(successors(state.acl).items())
             if new == stolen.id
         ]
-    if token is not None and not token.auth_method:
-        found = [
+    grants = _grants(state, token.policies) if token and not token.auth_method else []
+    if any(grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in grants):
+        return [
             Note(
-                NoteCode.HOLDERS_NEED_NEW_TOKEN,
-                "honest holders of this token get no new leaf; give them another token at once",
+                NoteCode.STOLEN_TOKEN_COULD_MANAGE,
+                "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`",
                 accessor_id=stolen.id,
             )
         ]
-        if any(
-            grant.resource in {"acl", "operator"} and grant.access == WRITE for grant in _grants(state, token.policies)
-        ):
-            found.append(
-                Note(
-                    NoteCode.STOLEN_TOKEN_COULD_MANAGE,
-                    "with this token, the thief may have made others or changed the CA; see `caserver help stolen-token`",
-                    accessor_id=stolen.id,
-                )
-            )
-        return found
     return []
+
+
+def _unknown_keys(state: CAState, service: str) -> list[Note]:
+    """Warn if the servers cannot refuse a copied key. They know keys only by the serial numbers that they have chosen."""
+    at_provider = {root.id for root in state.roots if not root.custody.signs_here}
+    hours = state.ledger.hours.values()
+    if any(batch.root_id in at_provider and service in batch.services for h in hours for batch in h.batches.values()):
+        cause = "Vault has signed its leaves"
+    elif any(hour.first for hour in hours):
+        cause = "their list of leaves is full"
+    else:
+        return []
+    text = (
+        f"the servers cannot refuse the copied key of {service}, because {cause}; "
+        "give a new key to each program of that service that sends its own CSR"
+    )
+    return [Note(NoteCode.OWN_CSR_NEEDS_NEW_KEY, text)]
 
 
 def _lost_names(host: Host | None) -> list[Note]:

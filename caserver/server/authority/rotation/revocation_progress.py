@@ -176,8 +176,10 @@ def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], 
         "unknown holders (a backup was restored)": census.restored.intersection(going),
         "unknown holders (some leaves have no known holder)": census.has_gaps or census.doubt(going),
         "holders that are behind and do not report": evidence.has_unseen,
-        "honest holders of the stolen token": any(thief.kind == "token" for thief in stolen),
-        "unknown holders (no reporting holder would remain)": not evidence.reporting_hosts,
+        "legitimate holders of the stolen token, which need another token now": any(
+            thief.kind == "token" for thief in stolen
+        ),
+        "new leaves (no other workload agent would confirm them)": not evidence.reporting_hosts,
     }
     return next((holders for holders, applies in causes.items() if applies), "")
 

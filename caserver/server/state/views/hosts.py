@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
-from caserver.common.text.quoting import printable
+from caserver.common.note_codes import NoteCode
+from caserver.common.notes import Note
+from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.remedies import outside, run
 from caserver.server.state.machine.removals import bars_of
@@ -49,6 +52,19 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
         free = run("hosts delete -rejoin", others[0], to="free the name")  # without -rejoin, it would stay barred
         remedy = outside("choose another name").otherwise(free, "if that host is gone or has lost its key")
         raise Conflict(f'a host or join token has the name "{name}" already').with_remedy(remedy)
+
+
+def with_oldest_agent(hosts: Iterable[Host]) -> list[str]:
+    """Return the titles of the hosts whose agents name no release, as those before 0.3.0."""
+    return sorted(host_title(host) for host in hosts if host.contacts and not host.contacts[0].release)
+
+
+def late_agents_warning(hosts: Iterable[Host]) -> list[Note]:
+    """Warn if one of these hosts will not replace its leaves when their content changes."""
+    if not (late := with_oldest_agent(hosts)):
+        return []
+    text = f"agents before release 0.3.0 follow only at their next renewal; upgrade them on {first_few(late)}"
+    return [Note(NoteCode.OLDER_AGENTS_FOLLOW_LATE, text, hosts=late)]
 
 
 def host_title(host: Host) -> str:

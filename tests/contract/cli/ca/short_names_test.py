@@ -20,6 +20,7 @@ from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import CommandFailed, Parsed
 from caserver.cli.printers.output import say
 from caserver.cli.wording.printer import Printer, printing_with
+from caserver.common.notes import OPEN_CONNECTIONS
 from caserver.pki.certificates import key_id, load_certificate
 from tests.testkit.builders import mesh
 from tests.testkit.cli.older_revocations import DONE
@@ -29,7 +30,7 @@ from tests.testkit.processes.cluster import free_ports
 CA, READY, HEALTH = "/v1/connect/ca", "/v1/status/ready", "/v1/operator/autopilot/health"
 OLD, NEW = ":".join(["aa"] * 20), ":".join(["bb"] * 20)
 OPEN = "connections that are open stay open; restart the services that the thief may have called"
-AT_START = "programs that read roots only at their start, such as etcd and Mosquitto, accept the stolen leaves"
+
 FAILING = {"Service": "web", "Holder": "host web-1", "Reason": "WriteFailed", "Problem": "its agent cannot write the files",
            "Remedy": "see: caserver services", "IsFailing": True, "IsAtRisk": False, "IsBehind": False,
            "LastContact": None, "Risk": "", "BreaksAt": None}  # fmt: skip
@@ -355,7 +356,7 @@ def test_distrust_says_that_the_stolen_root_must_be_withdrawn(server):
     assert f"Warning: run: caserver roots withdraw {OLD}\n" in server.run("roots", "distrust")[1]
 
 
-def test_rotate_prints_its_warnings_once_after_the_result(server):
+def test_rotate_prints_its_warnings_once_before_the_result(server):
     rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 2, "ReissueSeconds": 30, "OldRootRemovedAt": "2027-01-10"}
     server.answers[f"{CA}/rotate"] = {"Rotation": rotation, "Effects": [], "Warnings": ["tell your partner"]}
 
@@ -366,51 +367,49 @@ Root rotated: aa:aa:aa:aa -> bb:bb:bb:bb
 Running services get new leaves within 30 s.
 The old root stays trusted until 2027-01-10.
 
-Finished: all holders have the new root.
-Holders of leaves: 2 confirmed.
-
 Warning: tell your partner
+
+Holders of leaves: 2 confirmed.
+Finished: all holders have the new root.
 """,
     )
 
 
 @pytest.mark.parametrize(
-    ("changes", "is_sure", "restarts"),
+    ("changes", "is_sure"),
     [
-        ({}, True, False),
-        ({"Unchecked": 2}, False, True),
-        ({"Unchecked": 2, "Written": 2}, False, True),
-        ({"Written": 2}, False, True),
-        ({"Unable": 1}, False, True),
-        ({"Unchecked": 2, "Unable": 1}, False, True),
-        ({"Unknown": "x"}, False, True),
+        ({}, True),
+        ({"Unchecked": 2}, False),
+        ({"Unchecked": 2, "Written": 2}, False),
+        ({"Written": 2}, False),
+        ({"Unable": 1}, False),
+        ({"Unchecked": 2, "Unable": 1}, False),
+        ({"Unknown": "x"}, False),
     ],
 )
-def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure, restarts):
-    report = {"Steps": [f"Distrust the root {OLD}, and erase its key."], "Warnings": ["act now", OPEN, AT_START]}
+def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure):
+    report = {"Steps": [f"Distrust the root {OLD}, and erase its key."], "Warnings": ["act now", OPEN]}
     server.answers[f"{CA}/revoke"] = DONE | report | {"Confirmed": 2, "Written": 0, "Unable": 0} | changes
     code, text = server.run("revoke", "-host=web-1")
     before, _, result = text.partition("Revoked: host web-1.")
 
-    assert (code, before) == (0, "Distrusted the root aa:aa:aa:aa, and erased its key.\nWarning: act now\n\n")
-    assert result.startswith(" Services refuse the stolen leaves.\n") == is_sure
-    assert (result.count(OPEN), result.count("Mosquitto"), result.count("act now")) == (1, restarts, 0)
-    assert (result.count("TLS sessions"), result.count("ticket keys")) == (1, 1)
+    assert code == 0
+    assert before.startswith("Distrusted the root aa:aa:aa:aa, and erased its key.\n\n")
+    assert f"\nWarning: act now\nWarning: {OPEN_CONNECTIONS}\n" in before
+    assert (result == " Services refuse the stolen leaves.\n", result.count("\n")) == (is_sure, 1)
+    assert ("restart such programs" in before, text.count("TLS sessions"), text.count("ticket keys")) == (
+        "Unchecked" in changes,
+        1,
+        1,
+    )
 
 
 @pytest.mark.parametrize("flags", [[], ["-dry-run"]])
 def test_both_spellings_of_revoke_add_tls_sessions_to_the_warning(server, flags):
     server.answers[f"{CA}/revoke"] = DONE | {"Warnings": [OPEN]}
 
-    assert f"{OPEN}. TLS sessions" in server.run("revoke", "-host=web-1", *flags)[1]
-    assert f"{OPEN}. TLS sessions" in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
-
-
-@pytest.mark.parametrize(("warnings", "reminds"), [([OPEN], False), (["act now", OPEN], True)])
-def test_the_result_of_revoke_points_to_earlier_warnings_only_if_there_were_some(server, warnings, reminds):
-    server.answers[f"{CA}/revoke"] = DONE | {"Warnings": warnings}
-
-    assert ("earlier warnings" in server.run("revoke", "-host=web-1")[1]) == reminds
+    assert OPEN_CONNECTIONS in server.run("revoke", "-host=web-1", *flags)[1]
+    assert OPEN_CONNECTIONS in server.run("connect", "ca", "revoke", "-host=web-1", *flags)[1]
 
 
 @pytest.mark.parametrize(
@@ -441,7 +440,7 @@ def test_a_revocation_that_fails_still_prints_its_warnings(server, capsys):
     server.answers[f"{CA}/revoke"] = [first, (403, "Permission denied")]
 
     assert main(["revoke", "-host=web-1", "-settle=0s", f"-http-addr={server.address}"], {}) == 1
-    assert f"Warning: {OPEN}" in capsys.readouterr().err
+    assert f"Warning: {OPEN_CONNECTIONS}" in capsys.readouterr().err
 
 
 def test_the_csr_is_available_as_json(server):

@@ -202,14 +202,14 @@ class Trial:
     def _stalled(self, command: Future[tuple[int, str]], expected: dict[str, str]) -> str:
         printed = self._result(command, code=1)
         assert "Not finished" in printed, printed
-        assert sorted(_ROW.findall(printed.partition("Not finished")[2])) == sorted(expected.items()), printed
+        assert sorted(_ROW.findall(printed.partition("Holder that is behind")[2])) == sorted(expected.items()), printed
         return printed
 
     def _finish(self, thief: Thief, command: Future[tuple[int, str]] | None = None) -> None:
         printed = self._result(command or self._begin(thief.revoke, thief))
         assert f"Revoked: host {thief.name}" in printed, printed
         assert HOLDERS.format(int(self.site.has_partner)) in printed, printed
-        assert "cut off" not in printed.rpartition("Revoked: ")[2], printed
+        assert not re.search("Holder that (is|was) cut off|holders are cut off", printed), printed
         self.say("all programs refuse the thief at once")
         self.await_partner(thief)
 

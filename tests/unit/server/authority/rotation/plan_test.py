@@ -260,7 +260,3 @@ def test_a_plan_does_not_show_whole_certificates() -> None:
 def test_a_plan_does_not_show_the_private_key() -> None:
     planned = plan_change(state(root()), Intent(OTHERS), stored=GENERATED, inspection=found(B), now=NOW)
     assert key_pem("ec-384").splitlines()[1] not in repr(planned)
-
-
-def test_a_rotation_warns_of_programs_that_keep_their_roots() -> None:
-    assert "exec_roots" in "".join(plan(OTHERS, GENERATED, found(B)).effects)

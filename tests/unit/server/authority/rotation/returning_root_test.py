@@ -104,7 +104,7 @@ async def test_the_root_returns_only_on_request_and_after_the_date(node, company
         await back(node, issuing, company.pem, allow_withdrawn_root=UNSET)
     plan = await back(node, issuing, company.pem, dry_run=True)
     assert root.id in barred_roots(node.state)
-    assert any("release 0.2.0" in each for each in plan.warnings)
+    assert not any("release 0.2.0" in each for each in plan.warnings)  # no such agent is there
 
     assert (await back(node, issuing, company.pem)).effect is Effect.ROTATE
     assert (active(node).id, await refusals(node)) == (root.id, [])

@@ -1,0 +1,53 @@
+"""A blocked ``revoke`` or ``rotate -wait`` names each blocker and gives each piece of advice once."""
+
+import pytest
+
+from tests.testkit.judges.output import noise
+from tests.testkit.operator.simulated import simulated
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+OPEN = ["^Warning: connections that are open"]
+COMMANDS = [["revoke", "-service=api"], ["rotate", "-wait"]]
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+async def test_a_host_that_is_away_is_named_once_with_one_way_past_it(command, tmp_path):
+    async with simulated(tmp_path) as place:
+        await place.fleet.stop(await place.host("db-1", "db"))
+        code, printed = await place.type(command)
+
+    assert (code, noise(printed, OPEN)) == (1, []), printed
+    assert (printed.count("  host db-1  "), printed.count(" -skip-away\n"), "-force" in printed) == (1, 1, False), (
+        printed
+    )
+    assert printed.count("holders dismiss") == 1
+    assert printed.splitlines()[-1].startswith("Not finished")
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+async def test_hosts_that_fail_during_the_wait_share_one_line_and_one_remedy(command, tmp_path):
+    async with simulated(tmp_path) as place:
+        for name in ("db-1", "db-2", "db-3"):
+            (await place.host(name, "db")).obstacle = "CommandFailed"
+        code, printed = await place.type(command)
+
+    (line,) = (line for line in printed.splitlines() if "db-" in line)
+    assert (code, noise(printed, OPEN)) == (1, []), printed
+    assert line.startswith("Waiting for each of db on host db-1, db on host db-2, db on host db-3: ")
+    assert "-force" not in printed.partition("After the repair")[0]
+
+
+async def test_the_result_lists_the_remaining_blockers_if_one_has_recovered(tmp_path):
+    async with simulated(tmp_path) as place:
+        returning = await place.host("db-1", "db")
+        await place.fleet.stop(returning, await place.host("db-2", "db"))
+
+        async def start():
+            returning.is_running = True
+
+        place.fleet.each_second.append(start)
+        code, printed = await place.type(["revoke", "-service=api"])
+
+    end = printed.partition("Holder that is behind")[2]
+    assert (code, "host db-1" in end, "host db-2" in end) == (1, False, True), printed
+    assert printed.count("holders dismiss 'host db-2'") == printed.count(" -skip-away\n") == 1, printed
