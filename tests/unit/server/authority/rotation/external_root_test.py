@@ -128,7 +128,7 @@ async def test_leaves_verify_under_the_company_root_and_the_former_one(node, com
 async def test_a_renewal_keeps_the_bundle_and_erases_the_former_key(node, company):
     await install(node, company)
     first, bundle, secrets = active(node), pem_bundle(node.state), {*sealed_values(node.state).values()}
-    with pytest.raises(InvalidConfig, match="connect ca csr"):
+    with pytest.raises(InvalidConfig, match="caserver roots csr"):
         await node.change(RenewIntermediate())
 
     assert (await install(node, company.below(), company.pem)).effect is Effect.RENEW
@@ -258,7 +258,7 @@ async def test_people_are_asked_months_before_the_chain_ends_and_no_leaf_outlive
     await install(node, issuing, company.pem, days=900)
     ends, begins = describe(issuing.pem).not_after, int(node.clock.now().timestamp())
     expiry = next(each for each in node.authority.expiries if not each.automatic)
-    assert (expiry.expires_at, "connect ca csr" in expiry.action) == (ends, True)
+    assert (expiry.expires_at, "caserver roots csr" in expiry.action) == (ends, True)
     assert (notice(expiry, begins), notice(expiry, ends - 140 * DAY)) == (None, 90 * DAY)
     assert is_urgent(expiry, ends - 65 * DAY)
 
