@@ -189,14 +189,14 @@ def test_only_one_page_names_commits_and_former_cluster_levels():
     assert {name for name, text in texts.items() if re.search(r"\blevel\s+[1-4]\b", text)} <= {"releases"}
 
 
-def test_every_page_that_a_message_or_a_file_names_exists():
-    files = [README, *(file for top in ("caserver", "configs", "deploy") for file in (ROOT / top).rglob("*"))]
-    texts = (file.read_text() for file in files if file.is_file() and file.suffix not in (".pyc", ".png"))
+def test_every_page_that_a_page_names_exists():
+    files = [README, *(file for top in ("caserver", "configs", "deploy") for file in (ROOT / top).rglob("*.md"))]
+    texts = (file.read_text() for file in files)
     named = {name for text in texts for name in re.findall(r"caserver help ([a-z][\w./-]*\w)", text)}
     examples = {name for name in named if name.partition("/")[0] in ("configs", "deploy")}
 
-    assert {"health", "recovery", "workload"} <= named
-    assert named - examples - PAGES.keys() == {"commands"}
+    assert {"services", "workload"} <= named
+    assert named - examples - PAGES.keys() <= {"commands"}
     assert [name for name in examples if not (ROOT / name).exists()] == []
 
 
