@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
-from caserver.remedies import outside
+from caserver.remedies import Remedy, outside, run, wait
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -99,7 +99,7 @@ def _check_unserved(found: Holders) -> list[Check]:
         return []
     text = f"no agent has given the present roots to {_names(behind)}"
     remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
-    return [finding("HolderBehind", "holders", text, outside(remedy) if remedy else None)]
+    return [finding("HolderBehind", "holders", text, outside(remedy))]
 
 
 def _names(holders: list[Straggler]) -> str:
@@ -114,7 +114,7 @@ def _check_unsure(found: Holders) -> list[Check]:
     if not unsure:
         return []
     text = f"it is not known yet whether these holders run: {_names(unsure)}"
-    return [finding("HoldersUnknown", "holders", text, outside("look again in a minute"))]
+    return [finding("HoldersUnknown", "holders", text, wait(60, until="their agents have had the time to connect"))]
 
 
 def _may_break(holder: Straggler) -> bool:
@@ -174,7 +174,7 @@ def check_unattended(found: Holders) -> list[Check]:
         "one that has another machine or state path"
     )
     remedy = "if its program still runs, start that agent again; otherwise this warning ends when its leaf expires"
-    return [finding("HolderBehind", "holders", text, outside(remedy) if remedy else None)]
+    return [finding("HolderBehind", "holders", text, outside(remedy))]
 
 
 def _check_holder(holder: Straggler, now: datetime) -> Check:
@@ -234,8 +234,8 @@ def check_revocation(found: Holders, *, settle: float, pause: float) -> Check:
     text += "".join(f"; it also waits {cause}" for cause in _further_waits(found, waits))
     if not waits["BetterLimit"]:
         return Check("revocation", text)
-    remedy = f"raise the signing limit: caserver config set CSRMaxPerSecond={waits['BetterLimit']}"
-    return finding("RevocationSlow", "revocation", text, outside(remedy) if remedy else None)
+    remedy = run("config set", f"CSRMaxPerSecond={waits['BetterLimit']}", to="raise the signing limit")
+    return finding("RevocationSlow", "revocation", text, remedy)
 
 
 def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
@@ -253,42 +253,48 @@ def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
         yield "until you renew any leaf that was fetched by hand"
 
 
-def check_blockers(found: Holders, level: int) -> list[Check]:
+def check_blockers(found: Holders) -> list[Check]:
     """Warn if a revocation that began now would not finish. Vanished machines alone have their own warning."""
     blockers = found.get("Blockers")
     if not (blockers and found["Revocation"]) or (
         blockers["Total"] == blockers["Vanished"] and not blockers["Unknown"]
     ):
         return []
-    remedy = ""
-    if not blockers["Total"]:
-        remedy = f"{blockers['Unknown']}; otherwise only revoke -force gets past them"
-    elif level >= FINISHING_LEVEL and _are_all_skippable(blockers):
-        remedy = "start these holders, or dismiss those that no longer run; revoke -skip-away gets past them. See: caserver holders"
     text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
-    return [finding("RevocationBlocked", "revocation", text, outside(remedy) if remedy else None)]
+    is_one = blockers["Total"] + bool(blockers["Unknown"]) == 1
+    return [finding("RevocationBlocked", "revocation", text, _first_remedy(blockers) if is_one else None)]
 
 
-def _are_all_skippable(blockers: Blockers) -> bool:
-    return blockers["Total"] == blockers["Skippable"] and not blockers["Unknown"]
+def _first_remedy(blockers: Blockers, *, goes_on: bool = False) -> Remedy:
+    """Return the remedy of the first blocker. If the sentence ``goes_on``, backticks show where its command ends."""
+    if blockers["Named"]:
+        holder = blockers["Named"][0]
+        text, command = holder["Remedy"], holder.get("Command")
+        text = f"{text.removesuffix(f': {command}')} `{command}`" if command and goes_on else text
+        return outside(f"for {holder['Service']} on {holder['Holder']}, {text}")
+    if blockers["Vanished"]:
+        dismissal = run("holders dismiss -vanished")
+        return outside("start the vanished machines").otherwise(dismissal, "only if they no longer run")
+    return outside(blockers["Unknown"])
 
 
-def revocation_remedy(revocation: RevocationStatus) -> str:
-    """Say what an unfinished revocation needs that the leader finishes: the answer of ``/v1/connect/ca/revocation``."""
-    blockers = revocation["Blockers"]
-    again = "caserver revoke -continue"
+def revocation_remedy(revocation: RevocationStatus) -> Remedy:
+    """Return what an unfinished revocation needs that the leader finishes: the answer of ``/v1/connect/ca/revocation``."""
+    blockers, fault = revocation["Blockers"], revocation["Fault"]
     if revocation["OnHold"]:
-        return "; ".join(filter(None, [revocation["Fault"], f"to end the hold, run: {again}"]))
-    if revocation["Fault"]:
-        return f"the leader tries its step again by itself; repair the cause: {revocation['Fault']}"
+        going_on = run("revoke -continue", to="end the hold")
+        return outside(fault).then(going_on) if fault else going_on
+    if fault:
+        return outside(f"the leader tries its step again by itself; repair the cause: {fault}")
     if files := revocation["Undelivered"]:
-        flags = " ".join(f"-delivered={name}" for name in files)
-        return f"give these partners the output of `caserver partners export`, then run: {again} {flags}"
+        delivery = outside("give these partners the output of `caserver partners export`")
+        return delivery.then(run("revoke -continue", *(f"-delivered={name}" for name in files)))
     if not (blockers["Total"] or blockers["Unknown"]):
-        return "wait; the leader finishes the revocation by itself"
-    if _are_all_skippable(blockers):
-        return f"start the holders that are away, and the leader goes on by itself; or skip them: {again} -skip-away"
-    return "repair the holders that block, and the leader goes on by itself; see: caserver holders"
+        return run("revoke -continue", to="wait until the leader has finished the revocation")
+    if blockers["Total"] > blockers["Skippable"] or blockers["Unknown"]:
+        return _first_remedy(blockers)
+    skip = run("revoke -continue -skip-away")
+    return _first_remedy(blockers, goes_on=True).otherwise(skip, "only if the holders that are away cannot return now")
 
 
 def revocation_facts(revocation: RevocationStatus) -> Iterator[tuple[str, str]]:

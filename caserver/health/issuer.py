@@ -19,7 +19,7 @@ def lost_url(url: str) -> Advice:
     """Word the warning."""
     return Advice(
         f"the issuer URL {url} names no server of this cluster, so verifiers may get no keys",
-        "unless a proxy answers there, run `caserver jwt-issuer enable -url=URL`, or let that name lead to "
+        "unless a proxy answers there, give the new URL to `caserver jwt-issuer enable -url`, or let that name lead to "
         "the servers and add it to tls.names",
     )
 

@@ -149,7 +149,7 @@ def _check_holders(facts: Facts) -> list[Check]:
         return [] if gap.code == TOO_OLD.code else [finding("NotChecked", "holders", f"not checked: {gap.reason}")]
     return [
         *holders.check_holders(facts.holders, facts.now),
-        *holders.check_blockers(facts.holders, facts.level),
+        *holders.check_blockers(facts.holders),
         holders.check_revocation(facts.holders, settle=SETTLE, pause=PAUSE),
     ]
 

@@ -37,7 +37,7 @@ def why_no_root(api: API) -> str:
             return cause["Reason"]
         return (
             f"try again in a moment; if that lasts, only the leader knows the reason. Its address for Raft is "
-            f"{api.ask(None, routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to: caserver status -http-addr=ADDRESS"
+            f"{api.ask(None, routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to `caserver status -http-addr`"
         )
     return ""
 

@@ -124,7 +124,9 @@ class Screen:
             return
         yield "Root CA", f"{active['ID'][:ROOT_ID_SHOWN]}, {self._ends(active['NotAfter'])}"
         chain = [f"the intermediate {self._ends(ends)}"] if (ends := active.get("ChainEndsAt")) else []
-        if chain := chain + ["a CSR waits for: caserver roots install-chain FILE"] * bool(status.get("CSRWaits")):
+        if chain := chain + ["a CSR waits for its certificate, which `caserver roots install-chain` takes"] * bool(
+            status.get("CSRWaits")
+        ):
             yield "Chain", "; ".join(chain)
         if former := [each for each in roots if not each["Active"]]:
             last = max(each["RemovedAt"] or each["NotAfter"] for each in former)

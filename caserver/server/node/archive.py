@@ -254,7 +254,7 @@ def _is_consuls(state: bytes) -> bool:
 def _refuse_consul(_: object) -> None:
     raise InvalidArchive(
         "this is a snapshot of Consul itself, which a running cluster cannot restore; to take over its CA, start a new "
-        "cluster with `caserver server -restore=FILE`"
+        "cluster, and give this file to `caserver server -restore`"
     )
 
 

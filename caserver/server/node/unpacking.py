@@ -33,7 +33,7 @@ _PAX_RECORD = re.compile(rb"([1-9][0-9]{0,5}) ([^=\n]+)=")
 _PACK = f"`tar -czf backup.snap {' '.join(NAMES)}`"
 _REPACK = f"unpack it with `tar -xf FILE`, and pack only these: {_PACK}"
 _UNPACKED = f"the file is only one part of an unpacked snapshot; pack all three: {_PACK}"
-_SAVE = "save backups with `caserver backup FILE` or `curl --fail -o FILE`"
+_SAVE = "save backups with `caserver backup` or `curl --fail -o backup.snap`"
 _FORMS = (  # by their first bytes
     (rb"\xfd7zXZ\0", "the file is compressed with xz; undo that with `xz -dc FILE > backup.snap`"),
     (rb"BZh[1-9]", "the file is compressed with bzip2; undo that with `bzip2 -dc FILE > backup.snap`"),

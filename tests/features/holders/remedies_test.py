@@ -8,6 +8,7 @@ import shlex
 import pytest
 
 from caserver.cli import main
+from caserver.health.reported import REVOKING
 from tests.testkit.api import checked_fleet, machines
 from tests.testkit.api.acl_world import MASTER
 from tests.testkit.api.led_fleet import QUIET
@@ -105,3 +106,23 @@ async def test_a_printed_command_reaches_the_servers_by_the_flags_of_the_user(fl
 
     assert await asyncio.to_thread(main, shlex.split(line), elsewhere) == 0
     assert await remedies(run) == []
+
+
+async def revocation_remedy(run):
+    checks = json.loads(await run("doctor -format=json", None))["Checks"]
+    (remedy,) = (check["Remedy"] for check in checks if check["Code"] == REVOKING)
+    return remedy
+
+
+@pytest.mark.slow
+async def test_the_remedy_of_a_blocked_revocation_is_that_of_its_blocker(fleet, run):
+    await fleet.stop(await fleet.checked("web-1"))
+    await fleet.finish(host="shop-1")
+    assert await fleet.run_for(60, step=10) is None
+
+    remedy = await revocation_remedy(run)
+
+    assert remedy.startswith("for web on host web-1, check that its agent runs")
+    assert remedy.endswith("cannot return now, run: caserver revoke -continue -skip-away")
+    await run(re.search("`caserver (holders dismiss .*)`", remedy)[1])
+    assert await fleet.run_for(120) is not None

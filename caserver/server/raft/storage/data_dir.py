@@ -45,10 +45,10 @@ _REMEDY_SINGLE = (  # -rejoin would make a second CA under the name of the first
 REMOVED = (
     "this server was removed from its cluster by `caserver cluster remove`: shut it down. To add it again, "
     "first give it a `peer` block of a running server and join_existing = true, or it may create a second CA; then move "
-    "the files of its data directory away, start it, and run `caserver cluster add`"
+    "the files of its data directory away, start it, and add it with `caserver cluster add`"
 )
 _REMEDY_MIGRATE = (
-    "stop all servers, and run `caserver migrate -config-file=FILE` once on each. Do not migrate if this server "
+    "stop all servers, and on each one, give its settings to `caserver migrate -config-file` once. Do not migrate if this server "
     "already ran a later release and you did not go back: then somebody has replaced its files"
 )
 

@@ -90,7 +90,7 @@ def test_a_snapshot_of_consul_can_be_inspected_but_not_restored():
 
     assert (read_meta(io.BytesIO(data)).index, read_meta(io.BytesIO(data)).seal) == (31, b"")
     assert "a snapshot of Consul itself" in refusal(data)
-    assert "`caserver server -restore=FILE`" in refusal(data)
+    assert "`caserver server -restore`" in refusal(data)
 
 
 @pytest.mark.slow
