@@ -93,6 +93,12 @@ class CaserverError(Exception):
         self.args = (self.detail,)
         return self
 
+    @classmethod
+    def like(cls, cause: CaserverError, heading: str = "") -> Self:
+        """Return an error of this class with the text and the remedy of ``cause``, below a ``heading``."""
+        error = cls(f"{heading}: {cause.bare_detail}" if heading else cause.bare_detail)
+        return error.with_remedy(cause.remedy) if cause.remedy else error
+
     def with_code(self, code: ErrorCode, /, **values: str) -> Self:
         """Give this error a finer code than that of its class. The caller gets the values, so each must be in the text."""
         self.code = code

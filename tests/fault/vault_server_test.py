@@ -60,7 +60,7 @@ async def test_a_provider_signs_again_when_the_server_is_unsealed(tmp_path: Path
         server.seal()
         (error,) = await provider.sign_leaves([order()])
         assert isinstance(error, ProviderUnavailable)
-        assert error.detail.endswith("is sealed")
+        assert error.bare_detail.endswith("is sealed")
         server.unseal()
         await until_it_signs(provider)
         assert (await provider.check_health(now())).problems == ()

@@ -112,7 +112,9 @@ async def download(
                     if response.status not in redirects or "Location" not in response.headers:
                         return await _body(response, limit)
             except aiohttp.ClientHttpProxyError as exc:  # its text has the password of the proxy
-                raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; correct it, or set NO_PROXY") from None
+                is_outage = exc.status >= HTTPStatus.INTERNAL_SERVER_ERROR  # the target may be down
+                remedy = f"check that the proxy reaches {setting}" if is_outage else "correct it, or set NO_PROXY"
+                raise ValueError(f"HTTPS_PROXY answers with status {exc.status}; {remedy}") from None
             except aiohttp.ClientConnectorCertificateError as exc:
                 cause, way = exc.certificate_error, "through HTTPS_PROXY: " if proxy else ""
                 reason = getattr(cause, "verify_message", None) or cause.args[0]

@@ -71,13 +71,13 @@ class KeyReach:
         self._ask, self._transfer, self._may_lead = ask, transfer, may_lead
         self._clock = clock
         self._watched: CheckKey | None = None
-        self._problem = ""  # with the watched key
+        self._fault: Fault | None = None  # with the watched key
         self._searching = asyncio.Lock()
         self._search_at = 0.0  # monotonic
         shared = next((each.shared for each in providers.values() if each.shared is not None), None)
         self._sharing = DeviceSharing(log, shared, ask=ask, clock=clock)
         self.key_timeout = 0.0 if shared is None else shared.key_timeout  # seconds
-        self._probe: asyncio.Task[str] | None = None  # a signature while the device makes a key
+        self._probe: asyncio.Task[Fault | None] | None = None  # a signature while the device makes a key
         self._trial: asyncio.Task[tuple[Note, ...]] | None = None
         self.handlers: Handlers = {CheckKey: self._answer, ReadDeviceUse: self._sharing.answer}
 
@@ -89,12 +89,12 @@ class KeyReach:
     @property
     def problem(self) -> str:
         """Why this server cannot sign with the key of the active root; empty if it can."""
-        return self._problem if self._problem and self._watched == active_key(self._log.state) else ""
+        return "".join(fault.text for fault in self.faults)
 
     @property
     def faults(self) -> tuple[Fault, ...]:
         """``problem`` as a fault."""
-        return (Fault("KeyUnreachable", self.problem),) if self.problem else ()
+        return (self._fault,) if self._fault and self._watched == active_key(self._log.state) else ()
 
     async def run(self) -> None:
         """Test the key of the active root, until cancelled."""
@@ -155,22 +155,22 @@ class KeyReach:
 
         ``failure`` is that of a signature with this key.
         """
-        if failure is None and not self._problem:  # as before nearly every leaf
+        if failure is None and not self._fault:  # as before nearly every leaf
             return
         if (check := active_key(self._log.state)) is None:
             return
         if failure is not None:
-            self._note(check, self._reason(failure))
-        if self.problem and await self._hand_over(check):
-            raise NotLeader(self._problem)
+            self._note(check, self._fault_of(failure))
+        if (problem := self.problem) and await self._hand_over(check):
+            raise NotLeader(problem)
 
     async def transfer_leadership_if_devices_fail(self, *providers: str) -> None:
         """Like ``transfer_leadership_if_key_fails``, for work that needs the devices of these providers; they are tested now."""
         active = active_key(self._log.state)
         for name in dict.fromkeys(providers):
             check = active if active and active.provider == name else CheckKey(name)
-            if (problem := await self._tested(check)) and await self._hand_over(check):
-                raise NotLeader(problem)
+            if (fault := await self._tested(check)) and await self._hand_over(check):
+                raise NotLeader(fault.text)
 
     async def survey(self, check: CheckKey, *, force: bool = False) -> tuple[Note, ...]:
         """Return a warning for each other server that cannot use a key; InvalidConfig if they are a majority.
@@ -203,28 +203,28 @@ class KeyReach:
 
     async def _answer(self, _caller: Caller, check: CheckKey) -> KeyChecked:
         # The latest result comes at once, also if the device hangs.
-        problem = self._problem if check == self._watched == active_key(self._log.state) else await self._tested(check)
-        return KeyChecked(problem, signs_today=not self.problem, may_lead=self._may_lead())
+        fault = self._fault if check == self._watched == active_key(self._log.state) else await self._tested(check)
+        return KeyChecked(fault.text if fault else "", signs_today=not self.problem, may_lead=self._may_lead())
 
-    async def _tested(self, check: CheckKey) -> str:
+    async def _tested(self, check: CheckKey) -> Fault | None:
         factory = self._providers.get(check.provider)
         try:
             if factory is not None and factory.device is not None:
                 await factory.device.check(check.label, check.public_key)
         except ProviderUnavailable as exc:
-            return self._reason(exc)
-        return ""
+            return self._fault_of(exc)
+        return None
 
-    def _reason(self, failure: CaserverError) -> str:
-        problem = failure.problem if isinstance(failure, DeviceFailed) else failure.detail
-        return f"{self._log.leadership.node} cannot sign: {problem}"
+    def _fault_of(self, failure: CaserverError) -> Fault:
+        problem = failure.problem if isinstance(failure, DeviceFailed) else failure.bare_detail
+        return Fault("KeyUnreachable", f"{self._log.leadership.node} cannot sign: {problem}", failure.remedy)
 
-    def _note(self, check: CheckKey, problem: str) -> None:
-        if problem and problem != self._problem:
-            _log.warning("this server cannot use the CA key", key=check.label, reason=problem)
-        elif self._problem and not problem:
+    def _note(self, check: CheckKey, fault: Fault | None) -> None:
+        if fault and fault != self._fault:
+            _log.warning("this server cannot use the CA key", key=check.label, reason=fault.text)
+        elif self._fault and not fault:
             _log.info("this server can use the CA key again", key=check.label)
-        self._watched, self._problem = check, problem
+        self._watched, self._fault = check, fault
 
     async def _hand_over(self, check: CheckKey) -> bool:
         """Return whether another server leads now. Only one that passes the check is chosen, so leadership does not circle."""

@@ -99,7 +99,7 @@ async def test_a_key_that_a_tpm_cannot_make_is_refused_with_its_reason(hsm, modu
 @pytest.mark.parametrize(
     ("printed", "ending"),
     [
-        ("first\nthe partition is full\x1b[2J\n\n", "KeyLabel; the module printed: the partition is full"),
+        ("first\nthe partition is full\x1b[2J\n\n", "); the module printed: the partition is full"),
         ("", "KeyLabel"),  # not the line of the login
         (f"{'.' * 195}{softhsm.PIN}", "KeyLabel"),
         (f"pin = {softhsm.PIN.encode().hex(' ').upper()}", "KeyLabel"),

@@ -229,6 +229,20 @@ async def test_a_rotation_that_fails_leaves_no_key(lab):
     assert await lab.keys_after() == {lab.label}
 
 
+async def test_a_key_that_is_missing_for_a_while_needs_no_override(lab):
+    keys = lab.token.made.copy()
+    lab.token.made.clear()
+    (fault,) = (await lab.node.change(RotateRoot(dry_run=True))).faults
+    with pytest.raises(ProviderUnavailable) as caught:
+        await lab.node.change(RotateRoot())
+    lab.token.made.update(keys)
+
+    repeat, override = caught.value.remedy.steps
+    assert (repeat.text, override.condition) == ("repeat the command", "only if the present key is lost for good")
+    assert fault == caught.value.detail
+    assert (await lab.node.change(RotateRoot())).rotated
+
+
 async def test_a_lost_key_is_left_only_without_cross_signing(lab):
     lab.token.made.clear()
 

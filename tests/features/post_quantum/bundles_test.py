@@ -67,7 +67,7 @@ async def test_a_caserver_that_gets_no_offer_names_the_likely_reason(net, us):
     eu = await net.cluster("eu")
     net.hosts["us.test"] = conflict
 
-    assert "status 409, as with an ML-DSA root" in (await eu.add(us)).text
+    assert "status 409; ask the partner whether `caserver partners export`" in (await eu.add(us)).text
 
 
 async def test_a_partner_stops_the_change_whatever_the_flags(net, us):

@@ -189,8 +189,8 @@ class Fetcher:
         before = partner.bundle.sequence
         if before is not None and found.sequence is not None and found.sequence < before:
             raise ValueError(
-                f"its sequence number has fallen from {before} to {found.sequence}; if the partner has begun anew, "
-                "add it again with -replace"
+                f"its sequence number has fallen from {before} to {found.sequence}; a cache may have an old copy, so "
+                "ask the partner; only if it has begun anew, add it again with -replace"
             )
         # What is meant for others is no lasting problem, unless it is all that the bundle has.
         fault = left_out(found, with_ignored=bool(owner) or not (found.roots or found.jwt_keys))
@@ -203,7 +203,7 @@ class Fetcher:
             answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
         except WrongStatus as exc:
             if exc.status == HTTPStatus.CONFLICT:  # the body has no signature, so it is not shown
-                raise ValueError(f"{exc}, as with an ML-DSA root; `caserver partners export` there says why") from None
+                raise ValueError(f"{exc}; ask the partner whether `caserver partners export` reports a fault") from None
             raise
         result = offers.read_offer(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
         self._preferred = url

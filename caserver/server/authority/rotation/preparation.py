@@ -14,7 +14,7 @@ from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.notes import Note
-from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.errors import InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
 from caserver.pki.java_paths import for_cross_signing
@@ -23,8 +23,9 @@ from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.post_quantum.rules import require_generated
 from caserver.server.authority.rotation.barred_roots import require_not_barred
-from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot, bridge, plain_return, same_root
+from caserver.server.authority.rotation.bridge import Bridge, CrossSign, bridge, plain_return, same_root
 from caserver.server.authority.rotation.chain_proof import ChainProof, NewIssuer
+from caserver.server.authority.rotation.provider_advice import needing_old_key
 from caserver.server.authority.rotation.root_change import new_links, unreachable_warning
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.cluster import CheckKey
@@ -83,8 +84,12 @@ class Preparation:
     ) -> PreparedChange:
         now = epoch_seconds(self._clock)
         way = bridge(state, new.lineage, configuration, now, distrusts=change.distrusts, force=change.force)
-        old = self._old_issuer(state, way)
-        crossed = await self._cross_sign(state, old, prepared, way) if old and isinstance(way, CrossSign) else ""
+        with needing_old_key(way, change.distrusts):
+            old = self._old_issuer(state, way)
+        crossed = ""
+        if old and isinstance(way, CrossSign):
+            with needing_old_key(way, change.distrusts, ProviderUnavailable):
+                crossed = await self._cross_sign(state, old, prepared, way)
         chain = await self._proof.of_rotation(state, old, new, new_links(state, prepared.root_pem, way, now, crossed))
         notes = unreachable_warning(state, chain.unreachable)
         if chain.failures and (plain := plain_return(state, new.lineage)):  # the proof is the last judge
@@ -121,7 +126,9 @@ class Preparation:
             raise ProviderRefused("the new intermediate has another key than the one in the cluster")
         links = unexpired(lineage(root).links, self._clock.now())
         way = same_root(root, new.lineage, configuration, epoch_seconds(self._clock))
-        proven = await self._proof.of_renewal(state, self._old_issuer(state, way), new, links)
+        with needing_old_key(way, change.distrusts):
+            old = self._old_issuer(state, way)
+        proven = await self._proof.of_renewal(state, old, new, links)
         _require_proof(change, proven.failures)
         command = SetIntermediate(
             request_id=change.request_id,
@@ -147,24 +154,18 @@ class Preparation:
 
     def _old_issuer(self, state: CAState, way: Bridge) -> Issuer | None:
         """Return the issuer in force if it is needed; otherwise its provider is not called at all."""
-        try:
-            return self._keys.issuer(state) if way.needs_old_key else None
-        except CaserverError as exc:
-            raise without_old_key(exc, way) from exc
+        return self._keys.issuer(state) if way.needs_old_key else None
 
     async def _cross_sign(self, state: CAState, old: Issuer, prepared: Prepared, way: CrossSign) -> str:
         now = self._clock.now().replace(microsecond=0)
         above = (*lineage(old.root).above_signer, *(root.pem for root in state.roots))
-        try:
-            return await old.provider.cross_sign(
-                for_cross_signing(prepared.root_pem, above),
-                csr_pem=prepared.root_csr,
-                serial=serial_from(self._entropy.bytes(16)),
-                not_before=now - timedelta(seconds=BACKDATED),
-                not_after=datetime.fromtimestamp(way.until, UTC),
-            )
-        except ProviderUnavailable as exc:
-            raise without_old_key(exc, way) from exc
+        return await old.provider.cross_sign(
+            for_cross_signing(prepared.root_pem, above),
+            csr_pem=prepared.root_csr,
+            serial=serial_from(self._entropy.bytes(16)),
+            not_before=now - timedelta(seconds=BACKDATED),
+            not_after=datetime.fromtimestamp(way.until, UTC),
+        )
 
     def _new_root(self, configuration: CAConfiguration, prepared: Prepared, links: tuple[str, ...]) -> CARoot:
         new, name = prepared.lineage(configuration), f"{configuration.provider.capitalize()} CA Root Cert"
@@ -203,16 +204,3 @@ def _require_proof(change: Change, failures: tuple[str, ...]) -> None:
         )
         heading = "the change was refused: after it, proxies would reject leaves:"
         raise InvalidConfig("\n".join((heading, *failures, *(() if change.renew else (remedy,)))))
-
-
-def without_old_key(exc: CaserverError, way: Bridge) -> ProviderUnavailable:
-    """Return the error for a change that needs the key of the present issuer, which cannot be used."""
-    if isinstance(way, SameRoot):
-        return ProviderUnavailable(
-            f"the present key cannot sign a leaf for the proof: {exc.detail}; if it is lost, add "
-            "-force-without-cross-signing (ForceWithoutCrossSigning = true), which keeps the root"
-        )
-    return ProviderUnavailable(
-        f"the active root cannot cross-sign the new one: {exc.detail}; "
-        "set ForceWithoutCrossSigning = true to rotate without it"
-    )

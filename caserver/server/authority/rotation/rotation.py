@@ -41,10 +41,10 @@ from caserver.server.authority.key_reach import KeyReach
 from caserver.server.authority.post_quantum.findings import with_result
 from caserver.server.authority.post_quantum.rules import algorithms_after
 from caserver.server.authority.post_quantum.trials import Trials, Tried
-from caserver.server.authority.rotation.bridge import Bridge
 from caserver.server.authority.rotation.intent import AnyChange, Intent, read_intent
 from caserver.server.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
-from caserver.server.authority.rotation.preparation import Preparation, PreparedChange, without_old_key
+from caserver.server.authority.rotation.preparation import Preparation, PreparedChange
+from caserver.server.authority.rotation.provider_advice import for_command, needing_old_key
 from caserver.server.authority.rotation.root_change import completed_root_change, with_pods
 from caserver.server.authority.writes import Attempt, Submit, Write
 from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning
@@ -113,7 +113,10 @@ class Rotation:
         After InvalidConfig and Conflict nothing has changed. After CommitUnknown, repeat the call with the same request ID:
         it returns the result, or completes the change. An announced change no longer depends on the caller's permission.
         """
-        return await self._trials.around(write, partial(self._decide, write, request))
+        try:
+            return await self._trials.around(write, partial(self._decide, write, request))
+        except ProviderUnavailable as exc:
+            raise for_command(exc) from exc
 
     async def _decide(self, write: Write, request: AnyChange, tried: Tried | None) -> Plan:
         if request.dry_run:
@@ -148,7 +151,9 @@ class Rotation:
             raise Conflict("another change of the CA is in progress; try again in a moment")
         try:
             return await self._with_device_key(await self._plan_request(state, request, tried))
-        except (InvalidConfig, ProviderRefused, ProviderUnavailable) as exc:
+        except ProviderUnavailable as exc:
+            return Plan.refused(for_command(exc), state.configuration_index)
+        except (InvalidConfig, ProviderRefused) as exc:
             return Plan.refused(exc, state.configuration_index)
 
     async def _with_device_key(self, planned: PlannedChange) -> Plan:
@@ -252,7 +257,8 @@ class Rotation:
         pods = PodWait.of(self._pod_leaves(state), now)
         planned = plan_change(state, intent, stored=stored, inspection=inspection, now=now, leaves=leaves, pods=pods)
         if planned.way.needs_old_key:
-            await self._require_signer(state, stored, planned.way)
+            with needing_old_key(planned.way, intent.distrusts):
+                await self._require_signer(state, stored)
         if wanted.custody.is_in_device and planned.plan.effect in {Effect.RENEW, Effect.ROTATE}:
             force = intent.force or bool(intent.distrusts)
             label = wanted.key_name.label if wanted.key_name and inspection.public_key else ""  # otherwise it is new
@@ -260,16 +266,13 @@ class Rotation:
             planned = replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unable)))
         return planned
 
-    async def _require_signer(self, state: CAState, stored: CAConfiguration, way: Bridge) -> None:
-        """Raise ProviderUnavailable if the key of the active root cannot be used."""
-        try:
-            if name := (issuer := self._keys.issuer(state)).root.key_name:
-                await self._tasks.at_provider(self._keys.device(name).check(name.label, key_of(issuer.pem)))
-            if stored.custody.is_at_provider:
-                with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
-                    await self._inspect(state, stored)
-        except CaserverError as exc:
-            raise without_old_key(exc, way) from exc
+    async def _require_signer(self, state: CAState, stored: CAConfiguration) -> None:
+        """Raise an error if the key of the active root cannot be used."""
+        if name := (issuer := self._keys.issuer(state)).root.key_name:
+            await self._tasks.at_provider(self._keys.device(name).check(name.label, key_of(issuer.pem)))
+        if stored.custody.is_at_provider:
+            with suppress(InvalidConfig, ProviderRefused):  # it may sign all the same
+                await self._inspect(state, stored)
 
     async def _inspect(self, state: CAState, wanted: CAConfiguration, root: CARoot | None = None) -> Inspection:
         """Inspect the given root, or the one that ``wanted`` leads to."""

@@ -15,12 +15,14 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.errors import ProviderUnavailable
 from caserver.pki.keys import ClassicalPublicKey
+from caserver.remedies import outside
 from caserver.server.providers.pkcs11.jobs import Create, Destroy, Find, FoundKey, Job, Result, Sign
 from caserver.server.providers.pkcs11.labels import trial_label
 from caserver.server.providers.ports import DeviceFailed, TrialKey
 from caserver.server.state.stored.model import KeyName
 
-NOT_SET_UP = "its settings name no device; add connect { pkcs11 { module, token, pin_file } }, and restart it"
+NO_DEVICE = "its settings name no device"
+SET_UP = outside("add connect { pkcs11 { module, token, pin_file } }, and restart it")
 
 T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
@@ -109,10 +111,11 @@ class Device:
         try:
             if self._module is not None:
                 return await self._module.run(jobs)
-            problem = NOT_SET_UP
+            cause = ProviderUnavailable(NO_DEVICE).with_remedy(SET_UP)
         except ProviderUnavailable as exc:
-            problem = exc.detail
-        raise DeviceFailed(problem, self.server)
+            cause = exc
+        error = DeviceFailed(cause.bare_detail, self.server)
+        raise error.with_remedy(cause.remedy) if cause.remedy else error
 
 
 def _export_warnings(key: FoundKey) -> tuple[Note, ...]:

@@ -89,4 +89,5 @@ class Result(Struct, frozen=True, omit_defaults=True):
     id_owners: tuple[str, ...] = ()  # if no key has the label: the labels of the keys that have it as their ID
     destroyed: int = 0  # private keys
     problem: str = ""
+    remedy: str = ""  # of the problem; a step outside caserver
     refuser: Refuser | None = None  # the PIN is wrong

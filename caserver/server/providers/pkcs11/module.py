@@ -41,10 +41,15 @@ _COUNTED = TokenFlag.USER_PIN_COUNT_LOW | TokenFlag.USER_PIN_FINAL_TRY | TokenFl
 _WRONG_PIN = (pkcs11.PinIncorrect, pkcs11.PinInvalid, pkcs11.PinLenRange)
 # tpm2-pkcs11 refuses a public key that verifies if the private one does not decrypt.
 _NO_PUBLIC_USES = dict.fromkeys((Attribute.ENCRYPT, Attribute.VERIFY, Attribute.WRAP), pkcs11.DEFAULT)
+_OUTAGES = (pkcs11.DeviceError, pkcs11.DeviceRemoved, pkcs11.TokenNotPresent, pkcs11.SessionHandleInvalid)
 
 
 class _Problem(Exception):
-    """The job cannot be done; the text is for operators."""
+    """The job cannot be done; the texts are for operators."""
+
+    def __init__(self, problem: str, remedy: str = "") -> None:
+        super().__init__(problem)
+        self.remedy = remedy
 
 
 class _WrongPin(Exception):
@@ -62,19 +67,19 @@ class Token:
         try:
             tokens = list(pkcs11.lib(login.module).get_tokens())
         except (RuntimeError, OSError) as exc:
-            raise _Problem(f"the module {login.module} does not start ({_named(exc)}); {_access_hint()}") from exc
+            raise _Problem(f"the module {login.module} does not start ({_named(exc)})", _access_hint()) from exc
         found = [each for each in tokens if each.label == login.token]
         if len(found) != 1:
             labels = ", ".join(f'"{each.label}"' for each in tokens if each.label) or "none"
             problem = f"{self._name} {'is not unique' if found else 'is missing'}; the module has: {labels}"
-            raise _Problem(problem if found else f"{problem}; {_access_hint()}")
+            raise _Problem(problem, "give each token its own label" if found else _access_hint())
         if found[0].flags & TokenFlag.USER_PIN_LOCKED:
-            raise _Problem(f"the PIN of {self._name} is locked; its security officer must unlock it")
+            raise _Problem(f"the PIN of {self._name} is locked", "its security officer must unlock it")
         if found[0].flags & TokenFlag.USER_PIN_FINAL_TRY:
-            raise _Problem(f"one more wrong PIN would lock {self._name}; first log in with the tool of its vendor")
+            raise _Problem(f"one more wrong PIN would lock {self._name}", "first log in with the tool of its vendor")
         if found[0].flags & TokenFlag.USER_PIN_COUNT_LOW and login.doubt:
             remedy = f"check pin_file, then {login.doubt}"
-            raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN; {remedy}")
+            raise _Problem(f"the last login had no answer, and {self._name} has counted a wrong PIN", remedy)
         self._session = _session_of(found[0], login)
         self._signers: dict[tuple[str, bytes], tuple[Any, bool]] = {}  # the key, and whether it is an EC key
 
@@ -105,7 +110,8 @@ class Token:
             keys = self._private_keys(job.label)
             key = next((each for each in keys if _public_half(each, [job.public_key])), None)
             if key is None:
-                raise _Problem(f"{self._name} has {'another' if keys else 'no'} key with the label {job.label}")
+                problem = f"{self._name} has {'another' if keys else 'no'} key with the label {job.label}"
+                raise _Problem(problem, "give this server a token that has the key")
             self._signers[wanted] = key, key.key_type == KeyType.EC
         key, is_ec = self._signers[wanted]
         return Result(signature=_signature(key, job.hash_name, job.message, is_ec=is_ec))
@@ -128,10 +134,12 @@ class Token:
             return found[0]
         try:
             return generate(public_template={**_mark(job.label), **curve, **_NO_PUBLIC_USES})[1]
+        except _OUTAGES:  # they say nothing about the type of the key
+            raise
         except PKCS11Error as exc:
             raise _Problem(
-                f"{self._name} cannot make a key of the type {job.key_type} with {job.bits} bits ({_named(exc)}); change "
-                "PrivateKeyType or PrivateKeyBits, or make a key with the tool of its vendor and name it with KeyLabel"
+                f"{self._name} cannot make a key of the type {job.key_type} with {job.bits} bits ({_named(exc)})",
+                "change PrivateKeyType or PrivateKeyBits, or make a key with the tool of its vendor and name it with KeyLabel",
             ) from exc
 
     def _private_keys(self, label: str) -> list[Any]:
@@ -210,7 +218,7 @@ def _signature(key: Any, hash_name: str, message: bytes, *, is_ec: bool) -> byte
     except PKCS11Error as exc:
         if _asks_for_pin(key):
             problem = f'the key "{key.label}" asks for the PIN at each signature (CKA_ALWAYS_AUTHENTICATE)'
-            raise _Problem(f"{problem}; use a key without that attribute") from exc
+            raise _Problem(problem, "use a key without that attribute") from exc
         raise
 
 
@@ -284,7 +292,8 @@ class _Jobs:
             return Result(problem="wrong PIN", refuser=exc.refuser)
         except (_Problem, PKCS11Error) as exc:
             problem = str(exc) if isinstance(exc, _Problem) else f"the module reports {_named(exc)}"
-            return Result(problem=f"{problem}{last_words(_STDERR, self._login.pin)}")
+            remedy = exc.remedy if isinstance(exc, _Problem) else "check the device, and the connection to it"
+            return Result(problem=f"{problem}{last_words(_STDERR, self._login.pin)}", remedy=remedy)
 
     def end_after_server(self, descriptor: int) -> None:
         """End this process if it outlives its input. A key in the making gets its time, so that the token stays in order."""

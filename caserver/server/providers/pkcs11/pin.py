@@ -14,6 +14,7 @@ from caserver.common.environment import Entropy
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ProviderUnavailable
+from caserver.remedies import outside
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.jobs import Login, Refuser, Result
 
@@ -95,9 +96,10 @@ class Pin:
         try:
             pin = read_text(path).strip()
         except Unreadable as exc:
-            raise ProviderUnavailable(f"pin_file: {exc}") from exc
+            raise ProviderUnavailable(f"pin_file: {exc.problem}").with_remedy(outside(exc.remedy)) from exc
         if "\n" in pin:
-            raise ProviderUnavailable(f"pin_file: {path} has several lines; write only the PIN into it")
+            remedy = outside(f"write only the PIN into {path}")
+            raise ProviderUnavailable(f"pin_file: {path} has several lines").with_remedy(remedy)
         if (refusal := self._stored()) and refusal.is_of(pin):
             raise self._error(refusal.refuser)
         return pin
@@ -128,7 +130,7 @@ class Pin:
         if result.refuser or not (result.problem and login.doubt):
             self._unanswered.remove()
         if result.problem:
-            raise self._error(result.refuser) if result.refuser else ProviderUnavailable(printable(result.problem))
+            raise self._error(result.refuser) if result.refuser else failure_of(result)
         self._accepted = login.pin
         self._refused.remove()
 
@@ -144,11 +146,17 @@ class Pin:
     def _error(self, refuser: Refuser) -> ProviderUnavailable:
         other = refuser.server
         again = f"first let {other} try it, then {self._refused.removal}" if other else self._refused.removal
+        remedy = outside(f"write the right PIN into {self._settings.pin_file}")
         return ProviderUnavailable(
             f'the token "{self._settings.token}" has refused the PIN in {self._settings.pin_file}'
-            f"{f' when {other} tried it' if other else ''}, and it is not tried again; write the right one into that "
-            f"file. To try the same one once more, {again}"
-        )
+            f"{f' when {other} tried it' if other else ''}, and it is not tried again"
+        ).with_remedy(remedy.otherwise(outside(again), "only if that PIN is right"))
+
+
+def failure_of(result: Result) -> ProviderUnavailable:
+    """Return the error for the problem of a job."""
+    error = ProviderUnavailable(printable(result.problem))
+    return error.with_remedy(outside(printable(result.remedy))) if result.remedy else error
 
 
 def _hashed(token: str, pin: str, salt: bytes) -> bytes:

@@ -22,12 +22,12 @@ import msgspec
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.memory_file import file_in_memory
-from caserver.common.text.quoting import printable
 from caserver.errors import ProviderUnavailable
+from caserver.remedies import outside
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.jobs import Job, Login, Result, Sign
 from caserver.server.providers.pkcs11.output import last_words
-from caserver.server.providers.pkcs11.pin import Pin
+from caserver.server.providers.pkcs11.pin import Pin, failure_of
 from caserver.server.providers.pkcs11.timeouts import Timeouts
 from caserver.server.providers.ports import Sharers
 
@@ -94,8 +94,8 @@ class ModuleProcesses:
         if key in self._signers and not self._signers[key].has_ended:
             return self._signers[key]
         if find_spec("pkcs11") is None:
-            raise ProviderUnavailable(
-                "python-pkcs11 is not installed; install caserver with its extra: caserver[pkcs11]"
+            raise ProviderUnavailable("python-pkcs11 is not installed").with_remedy(
+                outside("install caserver with its extra: caserver[pkcs11]")
             )
         child = _Child(self._clock, self._timeouts, idle=IDLE if key else 0.0)
         task = asyncio.get_running_loop().create_task(child.serve(self._environ, self._log_in))
@@ -176,7 +176,7 @@ class _Child:
             for job in jobs:
                 results.append(result := await self._result(job))
                 if result.problem:
-                    raise ProviderUnavailable(printable(result.problem))
+                    raise failure_of(result)
             self._waiting.popleft()
             if not answer.done():
                 answer.set_result(results)

@@ -22,7 +22,7 @@ from caserver.pki.keys import public_key_fault
 from caserver.server.ca_settings.config_reader import quoted
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.providers.builtin.provider import BuiltinProvider
-from caserver.server.providers.pkcs11.device import NOT_SET_UP, Device
+from caserver.server.providers.pkcs11.device import NO_DEVICE, SET_UP, Device
 from caserver.server.providers.ports import Inspection, OpenKey, Prepared
 from caserver.server.state.views.held_keys import key_of
 
@@ -39,7 +39,7 @@ class DeviceProvider(BuiltinProvider):
         """Check the device, and the operator's key and root if the configuration names them."""
         if not self._device.is_set_up:
             leader = f"the leader {self._device.server}".rstrip()
-            raise InvalidConfig(f"Provider: {leader} cannot use pkcs11: {NOT_SET_UP}. Do so on every server")
+            raise InvalidConfig(f"Provider: {leader} cannot use pkcs11: {NO_DEVICE}; {SET_UP}. Do so on every server")
         name, root = self._configuration.key_name, self._root
         if not self._configuration.custody.own:
             await self._device.check(*((name.label, key_of(root.pem)) if name and root else ("", b"")))

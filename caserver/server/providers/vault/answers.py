@@ -11,6 +11,8 @@ from typing import Any
 
 import msgspec
 
+from caserver.common.text.forms import is_page
+
 MOUNTS_PATH = "sys/internal/ui/mounts"  # the engines that the caller may use; it needs no permission and no token
 _ERRORS_MAX = 400  # characters, enough for the longest DNS name; the page of a proxy can be long
 # Vault reports these with status 500.
@@ -35,6 +37,7 @@ class Answer:
     errors: str = ""  # of a refusal, in the words of the server
     invalid_token: bool = False  # it was denied, and so is the lookup of the token itself
     cluster: str = ""  # the ID of an OpenBao cluster with standbys that answer by themselves
+    is_foreign: bool = False  # a web page, or an error without Vault's JSON
 
     @property
     def ok(self) -> bool:
@@ -50,6 +53,11 @@ class Answer:
     def failed(self) -> bool:
         """Whether the server itself failed."""
         return self.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+    @property
+    def is_sealed(self) -> bool:
+        """Whether Vault itself says that it is sealed, and so has done nothing."""
+        return self.status == HTTPStatus.SERVICE_UNAVAILABLE and self.says("vault is sealed")
 
     @property
     def reason(self) -> str:
@@ -76,18 +84,21 @@ def parse_answer(status: int, content_type: str, body: bytes, index: str = "") -
         except (ValueError, RecursionError):
             content = None
     document = content if isinstance(content, dict) else {}
+    data = _mapping(document.get("data", document))  # sys/health has no envelope
     if status >= HTTPStatus.BAD_REQUEST:
         errors = document.get("errors")
         said = " ".join((" ".join(map(str, errors)) if isinstance(errors, list) else text).split())[:_ERRORS_MAX]
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR and any(phrase in said.lower() for phrase in _NOT_FOUND):
             status = HTTPStatus.NOT_FOUND
-        return Answer(status, data=_mapping(document.get("data")), errors=said)
+        is_own = isinstance(errors, list) or bool(document.keys() & {"sealed", "request_id"})
+        return Answer(status, data=data, errors=said, is_foreign=not is_own)
     return Answer(
         status,
-        data=_mapping(document.get("data", document)),  # sys/health has no envelope
+        data=data,
         auth=_mapping(document.get("auth")),
         text="" if document else text,
         cluster=_cluster_of(index),
+        is_foreign=is_page(text),
     )
 
 

@@ -23,6 +23,8 @@ import urllib3
 from caserver.common.environment import Clock
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.errors import ProviderUnavailable
+from caserver.remedies import Remedy, outside
+from caserver.server.providers.vault import outages
 from caserver.server.providers.vault.answers import Answer, is_redirect, parse_answer
 from caserver.server.providers.vault.endpoint import VaultServer
 from caserver.server.providers.vault.standbys import Request, Standbys
@@ -31,6 +33,8 @@ from caserver.server.providers.vault.tls_files import Certificates, read_certifi
 CONNECT_TIMEOUT = 2.0  # seconds for each address of the server
 BODY_MAX = 8 << 20  # bytes; the longest answer is a list of thousands of issuers
 _CHUNK = 64 << 10
+_CERTIFICATE = outside("check the dates and names of Vault's certificate, and that CACert, CAFile or CAPath has its CA")
+_HANDSHAKE = outside("check that Vault speaks TLS at that address, and whether it demands CertFile and KeyFile")
 
 _log = structlog.get_logger("caserver.providers.vault.connection")
 
@@ -121,7 +125,7 @@ class Connection:
     def _exchange(self, request: Request, ends: float) -> Answer:
         answer = self._attempt(request, ends)
         # A sealed server has done nothing, and another one may be active. A proxy also sends 503 for a lost answer.
-        if answer.status == HTTPStatus.SERVICE_UNAVAILABLE and answer.says("is sealed"):
+        if answer.is_sealed:
             return self._attempt(request, ends)
         return answer
 
@@ -142,7 +146,7 @@ class Connection:
                 answer = self._answer(response, request.token, ends)
         except (requests.RequestException, urllib3.exceptions.HTTPError, OSError) as exc:
             self._drop_pool()
-            raise self._unavailable(_network_problem(exc)) from None  # the cause can contain the token
+            raise self._unavailable(*_network_problem(exc)) from None  # the cause can contain the token
         except UnicodeError:
             raise self._unavailable("does not speak HTTP") from None
         if answer.failed or is_redirect(answer.status):
@@ -162,17 +166,17 @@ class Connection:
         status = response.status_code
         if is_redirect(status):
             return Answer(status)
-        if status == HTTPStatus.TOO_MANY_REQUESTS:
-            raise self._unavailable("refuses requests: its rate limit is reached")
         if response.headers.get("Content-Encoding", "identity") != "identity":
-            raise self._unavailable("or its proxy compresses answers: disable compression")
+            raise self._unavailable("or its proxy compresses answers", outside("disable compression for Vault's API"))
         body = self._body(response, ends)
         if token is not None and status >= HTTPStatus.BAD_REQUEST:  # errors are shown
             body = body.replace(token.reveal().encode(), REDACTED.encode())
         headers = response.headers
         answer = parse_answer(status, headers.get("Content-Type", ""), body, headers.get("X-Vault-Index", ""))
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
+            raise outages.throttled(self._endpoint.address, answer)
         if answer.says("client sent an http request to an https server"):
-            raise self._unavailable("expects TLS: the address must begin with https://")
+            raise self._unavailable("expects TLS", outside("correct the address of Vault: it must begin with https://"))
         return answer
 
     def _body(self, response: requests.Response, ends: float) -> bytes:
@@ -186,25 +190,27 @@ class Connection:
                 raise TimeoutError
         return bytes(body)
 
-    def _unavailable(self, problem: str) -> ProviderUnavailable:
-        return ProviderUnavailable(f"Vault at {self._endpoint.address} {problem}")
+    def _unavailable(self, problem: str, remedy: Remedy | None = None) -> ProviderUnavailable:
+        return outages.unavailable(self._endpoint.address, problem, remedy)
 
 
-def _network_problem(error: BaseException | None) -> str:
-    """Describe a network error by the first known cause."""
+def _network_problem(error: BaseException | None) -> tuple[str, Remedy | None]:
+    """Describe a network error by the first known cause, with a remedy if that cause has its own."""
     while error is not None:
         if isinstance(error, ssl.SSLCertVerificationError):
-            return f"has an invalid certificate: {error.verify_message}"
+            return f"has an invalid certificate: {error.verify_message}", _CERTIFICATE
         if isinstance(error, ssl.SSLError):
-            return f"failed in the TLS handshake ({error.reason or 'unknown reason'})"
+            return f"failed in the TLS handshake ({error.reason or 'unknown reason'})", _HANDSHAKE
         if isinstance(error, socket.gaierror):
-            return "cannot be reached: its host name does not resolve"
+            return "cannot be reached: its host name does not resolve", outside(
+                "check that name, and the DNS of the servers"
+            )
         if isinstance(error, TimeoutError | requests.Timeout):
-            return "did not answer in time"
+            return "did not answer in time", None
         if isinstance(error, OSError) and error.strerror and not isinstance(error, requests.RequestException):
-            return f"cannot be reached: {error.strerror}"
+            return f"cannot be reached: {error.strerror}", None
         error = _cause(error)
-    return "closed the connection, or does not speak HTTP"
+    return "closed the connection, or does not speak HTTP", None
 
 
 def _cause(error: BaseException) -> BaseException | None:

@@ -12,8 +12,10 @@ from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
 from caserver.pki import certificates
 from caserver.pki.certificates import describe, is_issued_by, key_id, load_certificate, public_key_der, uri_sans
+from caserver.remedies import outside
 from caserver.server.providers.vault.pki_engine import PKIEngine, VaultIssuer
 
+_OVERRIDE = outside("add -force-without-cross-signing (ForceWithoutCrossSigning = true)")
 # Parts of a subject by their names in Vault's API. Vault writes them in its own order.
 _SUBJECT = {
     "organization": NameOID.ORGANIZATION_NAME,
@@ -67,23 +69,28 @@ async def cross_sign(engine: PKIEngine, issuer_id: str, issuer_pem: str, templat
         try:
             pem = await engine.sign_ca(issuer_id, csr_pem, not_after=target.not_valid_after_utc, path_length=below)
         except ProviderRefused as exc:
-            remedy = "if the active root was deleted or revoked in Vault, add -force-without-cross-signing"
-            raise ProviderRefused(f"{exc.detail}\n{remedy}") from exc
+            raise _with_override(exc, "only if the active root is gone from Vault for good") from exc
         if _links(load_certificate(pem), issuer, target):
             return pem
     try:
         pem = await engine.sign_self_issued(issuer_id, template)
     except ProviderRefused as exc:
-        raise ProviderRefused(
-            f"{exc.detail}\nVault needs this permission (on some servers with sudo) to cross-sign a root with such a "
-            "name; ForceWithoutCrossSigning = true rotates without it"
-        ) from exc
+        why = "a root with such a name needs this request, on some servers with the capability sudo"
+        raise _with_override(exc, "only if Vault can never allow it", why) from exc
     if not _links(load_certificate(pem), issuer, target):
+        remedy = outside("choose a new root with another name").otherwise(_OVERRIDE, "only if it must be this root")
         raise ProviderRefused(
             f"the cross-signed certificate of {engine.path} does not match the new root ({target.subject.rfc4514_string()}), "
-            f"or ends after {format_time(target.not_valid_after_utc)}; ForceWithoutCrossSigning = true rotates without it"
-        )
+            f"or ends after {format_time(target.not_valid_after_utc)}"
+        ).with_remedy(remedy)
     return pem
+
+
+def _with_override(refusal: ProviderRefused, condition: str, remark: str = "") -> ProviderRefused:
+    """Return a refusal whose repair comes first, and the rotation without cross-signing last."""
+    repair = refusal.remedy or outside("read the log of Vault")
+    cause = f"{refusal.bare_detail}; {remark}" if remark else refusal.bare_detail
+    return ProviderRefused(cause).with_remedy(repair.otherwise(_OVERRIDE, condition))
 
 
 def _links(signed: x509.Certificate, issuer: x509.Certificate, target: x509.Certificate) -> bool:

@@ -6,13 +6,14 @@ and every file must be in the directory ``connect { file_dir }``.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from msgspec import Struct
 
 from caserver.common.text.fields import Fault, Secret, fault_text
 from caserver.errors import InvalidConfig
+from caserver.remedies import outside
 from caserver.server.providers.vault.settings import (
     VaultAuthMethod,
     VaultConfiguration,
@@ -80,14 +81,15 @@ def resolve(wanted: VaultConfiguration, local: VaultLocal) -> VaultServer:
     if (endpoint.cert_file is None) != (endpoint.key_file is None):
         faults.append(Fault("CertFile", "needs KeyFile, and KeyFile needs CertFile", "set both or neither"))
     if faults:
-        raise InvalidConfig(fault_text(faults))
+        *earlier, last = faults  # each line of the text ends with its own remedy
+        raise InvalidConfig(fault_text([*earlier, replace(last, remedy="")])).with_remedy(outside(last.remedy))
     return endpoint
 
 
 def _address(wanted: VaultConfiguration, local: VaultLocal, faults: list[Fault]) -> str:
     key, address = ("Address", wanted.address) if wanted.address is not None else ("VAULT_ADDR", local.address)
     if address is None:
-        remedy = "set it, or VAULT_ADDR in the environment of every server"
+        remedy = "set Address, or VAULT_ADDR in the environment of every server"
         faults.append(Fault("Address", "is missing, and this server has no VAULT_ADDR", remedy, f"{_HEADING} address"))
         return ""
     problem = address_problem(address)
@@ -135,7 +137,7 @@ class _Files:
         if not found.is_relative_to(directory):
             self._faults.append(Fault(key, f'"{name}" is outside file_dir', "use the name of a file in file_dir"))
         elif not found.exists():
-            remedy = f"copy it to {self._directory} on every server"
+            remedy = f"copy {name} to {self._directory} on every server"
             self._faults.append(Fault(key, f'"{name}" does not exist on this server', remedy))
         return directory / name  # not resolved: Kubernetes replaces the links when a secret changes
 

@@ -5,6 +5,7 @@ If changed TLS files are not usable, the former ones stay in use, and the server
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass, field
 from datetime import datetime
 
@@ -14,8 +15,10 @@ from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, Provi
 from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.given_chain import GivenChain
+from caserver.remedies import Remedy, outside, run
 from caserver.server.providers.ports import Health
-from caserver.server.providers.vault.diagnosis import diagnose
+from caserver.server.providers.vault.diagnosis import RENEW, diagnose
+from caserver.server.providers.vault.outages import NotVault
 from caserver.server.providers.vault.pki_engine import PKIEngine
 from caserver.server.providers.vault.session import VaultSession
 from caserver.server.providers.vault.tokens import TokenKeeper
@@ -29,7 +32,7 @@ async def reload_certificates(session: VaultSession) -> list[Fault]:
     try:
         await session.reload_certificates()
     except InvalidConfig as exc:
-        return [Fault("VaultFilesRejected", f"the changed TLS files for Vault are not used: {exc.detail}")]
+        return [Fault.of("VaultFilesRejected", exc, "the changed TLS files for Vault are not used")]
     return []
 
 
@@ -62,7 +65,7 @@ class HealthCheck:
                 is_proven = was_signed and not self.session.has_use_limit  # such a token makes no trials
                 of_issuer = [] if is_proven else await diagnose(self.intermediate, self.issuer_id)
                 problems += [*of_root, *(of_issuer or self._check_expiry(now))]
-        except ProviderUnavailable as exc:
+        except (ProviderUnavailable, NotVault) as exc:
             problems = [Fault.of("VaultUnavailable", exc)]
         except InvalidConfig as exc:
             problems = [Fault.of("VaultMisconfigured", exc)]
@@ -84,58 +87,73 @@ class HealthCheck:
 
     async def _check_token(self, now: datetime) -> list[Fault]:
         try:
-            return await self._token.check(now)
+            faults = await self._token.check(now)
+        except NotVault:
+            raise
         except ProviderRefused as exc:
-            return [Fault.of("VaultTokenRejected", exc)]
+            faults = [Fault.of("VaultTokenRejected", exc)]
+        if self.session.source.is_shared or self.session.endpoint.login:
+            return faults
+        return [each._replace(reason=f"on the leader, {each.reason}") for each in faults]  # each server has its own
 
     async def _check_root(self) -> tuple[list[Fault], list[Fault]]:
-        """Return the problems of the root, and the warning that takes their place in the verdict."""
+        """Return the faults of the root, and the warning that takes their place in the verdict."""
         try:
             pem = await self.root.default_pem()
         except ProviderRefused as exc:
-            return [await self._without_default(exc.detail)], []
+            return [await self._without_default(exc)], []
         if pem is None:
             return [await self._without_default()], []
         if pem.split() == self.chain.signer.split():
             return [], []
-        is_kept = any(issuer.id == self.root_issuer_id and issuer.key_id for issuer in await self.root.issuers())
-        reason = self._other_default(is_kept=is_kept)
-        return [Fault("VaultRootChanged", reason)], [Fault("VaultRotationUnfinished", reason)] if is_kept else []
+        is_kept = await self._is_kept()
+        used = "the one in use" if self.chain.intermediates else f"the active root {describe(self.chain.root).id}"
+        reason = f"the default issuer of {self.root.path} is not {used}{'' if is_kept else ', which is gone'}"
+        fault = Fault("VaultRootChanged", reason, await self._for_other_default(is_kept=is_kept))
+        return [fault], [fault._replace(code="VaultRotationUnfinished")] if is_kept else []
 
-    def _other_default(self, *, is_kept: bool) -> str:
-        """Return cause and remedy. ``is_kept``: the issuer in use still exists, with its key."""
-        default = f"the default issuer of {self.root.path}"
-        active = f"the active root {describe(self.chain.root).id}"
-        rotate = f"`caserver rotate{'' if is_kept else ' -force-without-cross-signing'}`"
-        if self.chain.intermediates:
-            return (
-                f"{default} is not the one in use{'' if is_kept else ', which is gone'}: "
-                f"run `caserver roots renew-intermediate` if it is below {active}, otherwise {rotate}"
-            )
-        if is_kept:
-            return (
-                f"{default} is not {active}: run {rotate} to use the new default, or make the active root the default"
-            )
-        return (
-            f"{default} is not {active}, which is gone: restore the engine, or run {rotate}, after which services reject "
-            "new leaves until they have the new root"
-        )
+    async def _is_kept(self) -> bool:
+        """Return whether the issuer in use still exists, with its key."""
+        return any(issuer.id == self.root_issuer_id and issuer.key_id for issuer in await self.root.issuers())
 
-    async def _without_default(self, refusal: str = "") -> Fault:
+    async def _for_other_default(self, *, is_kept: bool) -> Remedy:
+        above = await self.root.default_chain() if self.chain.intermediates else ""
+        is_successor = "".join(self.chain.root.split()) in "".join(above.split())
+        if not is_kept and not is_successor:
+            return self._restore(run("rotate -force-without-cross-signing"))
+        use = run("roots renew-intermediate" if is_successor else "rotate", to="use the new default")
+        return use.otherwise(self._make_default(), "if the new default is a mistake") if is_kept else use
+
+    def _make_default(self) -> Remedy:
+        namespace = [f"-namespace={self.root.namespace}"] if self.root.namespace else []
+        words = ["vault", "write", *namespace, f"{self.root.path}/config/issuers", f"default={self.root_issuer_id}"]
+        return outside(f"make the issuer in use the default, with `{shlex.join(words)}`")
+
+    def _restore(self, override: Remedy) -> Remedy:
+        condition = "only if its key is lost for good, and services may reject new leaves until they have the new root"
+        restore = outside(f"restore the engine {self.root.full_path} in Vault, with the issuer in use")
+        return restore.otherwise(override, condition)
+
+    async def _without_default(self, refusal: ProviderRefused | None = None) -> Fault:
         problem = (await self.root.mount()).problem
         if refusal and not problem:
-            return Fault("VaultRefused", refusal)
-        active = describe(self.chain.root).id
-        return Fault(
-            "VaultRootChanged",
-            f"{problem or f'{self.root.path} has no default issuer'}, so the active root {active} can sign neither "
-            "intermediates nor other roots: restore the engine, or rotate to a new default issuer or another RootPKIPath with "
-            "ForceWithoutCrossSigning = true before the intermediate expires",
+            return Fault.of("VaultRefused", refusal)
+        cause = problem or f"{self.root.path} has no default issuer"
+        if not problem and await self._is_kept():
+            return Fault("VaultRootChanged", cause, self._make_default())
+        effect = f"the active root {describe(self.chain.root).id} can sign neither intermediates nor other roots"
+        override = outside(
+            "set another RootPKIPath with ForceWithoutCrossSigning = true before the intermediate expires"
         )
+        return Fault("VaultRootChanged", f"{cause}, so {effect}", self._restore(override))
 
     def _check_expiry(self, now: datetime) -> list[Fault]:
         expires = describe(self.intermediate_pem).not_after
         if expires - now.timestamp() > self.leaf_ttl:
             return []
-        reason = f"the intermediate at {self.intermediate.path} expires at {format_time(expires)}"
-        return [Fault("VaultIntermediateExpiring", reason)]
+        reason, remedy = f"the intermediate at {self.intermediate.path} expires at {format_time(expires)}", RENEW
+        if describe(self.chain.signer).not_after - now.timestamp() <= self.leaf_ttl:  # a renewal would gain nothing
+            reason += f", and its issuer at {self.root.path} does not outlive a new leaf either"
+            new = outside(f"create an issuer with a longer life in the engine {self.root.full_path}, as its default")
+            remedy = new.then(RENEW if self.chain.intermediates else run("rotate"))
+        return [Fault("VaultIntermediateExpiring", reason, remedy)]

@@ -16,6 +16,7 @@ from math import ceil, inf
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
 from caserver.common.text.times import format_time
+from caserver.remedies import Remedy, outside
 from caserver.server.providers.vault.answers import Answer
 from caserver.server.providers.vault.endpoint import Login
 
@@ -86,7 +87,7 @@ class Lockout:
         self._clock = clock
         self._users: dict[Secret, _User] = {}
 
-    def wait_for(self, attempt: Attempt) -> tuple[float, str] | None:
+    def wait_for(self, attempt: Attempt) -> tuple[float, Remedy] | None:
         """Return the monotonic time until which a login must wait, and what to tell; None if it is its turn.
 
         The turn of a new secret is kept for it.
@@ -97,11 +98,11 @@ class Lockout:
         name, at = _SECRET_OF[attempt.method], format_time(ceil(user.epoch + turn))
         why = "so that Vault does not lock the user"
         if attempt.secret in user.refused:
-            return turn, f"{_remedy(name)}. The refused one is not sent again before {at}, {why}"
+            return turn, outside(f"{_remedy(name)}. The refused one is not sent again before {at}, {why}")
         user.refused_from = max(user.refused_from, turn + _KEPT)
-        return turn, f"this {name} was not tried yet: try again at {at}. It waits after wrong ones, {why}"
+        return turn, outside(f"this {name} was not tried yet: try again at {at}. It waits after wrong ones, {why}")
 
-    def note(self, attempt: Attempt, answer: Answer) -> str:
+    def note(self, attempt: Attempt, answer: Answer) -> Remedy:
         """Count the answer to a login as Vault does, and return the remedy in case it is a refusal."""
         name = _SECRET_OF.get(attempt.method)
         if name and answer.ok:
@@ -110,13 +111,13 @@ class Lockout:
             user, now = self._users.setdefault(attempt.user, _User()), self._clock.monotonic()
             user.fail(attempt, now)
             user.epoch = self._clock.now().timestamp() - now
-            return _remedy(name)
+            return outside(_remedy(name))
         elif name and answer.denied:  # the answer to a locked user, which does not prolong the lock
-            return (
+            return outside(
                 "check MountPath, and whether failed logins have locked the user: `vault read sys/locked-users` shows "
                 "locks, `vault write -f sys/locked-users/MOUNT_ACCESSOR/unlock/ALIAS` lifts one"
             )
-        return "check AuthMethod, and its role in Vault"
+        return outside("check AuthMethod, and its role in Vault")
 
 
 def login_risk(login: Login | None) -> str:

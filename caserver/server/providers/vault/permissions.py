@@ -10,8 +10,8 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from caserver.common.text.fields import Fault
 from caserver.errors import InvalidConfig, ProviderRefused
+from caserver.remedies import outside
 from caserver.server.providers.vault.naming import PREFIX
 from caserver.server.providers.vault.session import LOOKUP_PATH, VaultSession
 
@@ -105,7 +105,7 @@ def for_cleanup(namespace: str, path: str) -> list[Permission]:
 async def require(session: VaultSession, needed: Sequence[Permission]) -> None:
     """Check the permissions of the token; InvalidConfig with a policy line for each missing one."""
     if missing := await find_missing(session, needed):
-        raise LacksPermission(missing_text(session, missing))
+        raise LacksPermission.like(refusal(session, missing))
 
 
 async def find_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
@@ -116,14 +116,15 @@ async def find_missing(session: VaultSession, needed: Sequence[Permission]) -> l
     return missing
 
 
-def missing_text(session: VaultSession, missing: Sequence[Permission]) -> str:
-    """Return the message with a policy line for each permission."""
+def refusal(session: VaultSession, missing: Sequence[Permission]) -> ProviderRefused:
+    """Return the error whose remedy has a policy line for each permission."""
     subject = "Token:" if session.source.is_shared else f"{session.source.key}: {session.source.name}"
     lines = [
         permission.policy_line + (f"  # in namespace {permission.namespace}" if permission.namespace else "")
         for permission in missing
     ]
-    return "\n".join([f"{subject} lacks permissions; add these lines to its policy:", *lines])
+    remedy = outside("\n".join(["add these lines to the policy of the Vault token:", *lines]))
+    return ProviderRefused(f"{subject} lacks permissions").with_remedy(remedy)
 
 
 async def _all_missing(session: VaultSession, needed: Sequence[Permission]) -> list[Permission]:
@@ -152,8 +153,8 @@ async def check_token(session: VaultSession) -> None:
         await session.require_unwrapped()
         answer = await session.look_up_token()
     except ProviderRefused as exc:
-        raise InvalidConfig(exc.detail) from exc
+        raise InvalidConfig.like(exc) from exc
     if not answer.ok:
         problem = f"{session.source.name} was refused by {session.endpoint.address}: {answer.reason}"
-        remedy = f"set a valid token whose policy contains {policy_line('get', LOOKUP_PATH)}"
-        raise InvalidConfig(str(Fault(session.source.key, problem, remedy)))
+        remedy = outside(f"set a valid token whose policy contains {policy_line('get', LOOKUP_PATH)}")
+        raise InvalidConfig(f"{session.source.key}: {problem}").with_remedy(remedy)

@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from caserver.common.text.times import format_time
 from caserver.errors import ProviderRefused
+from caserver.remedies import outside
 from caserver.server.providers.ports import SigningOrder
 from caserver.server.providers.vault.answers import MOUNTS_PATH, Answer
 from caserver.server.providers.vault.permissions import policy_line
@@ -378,10 +379,11 @@ class PKIEngine:
         where = f" in namespace {self.namespace}" if self.namespace else ""
         text = f"Vault at {self.session.endpoint.address} refused {method.upper()} {path}{where}: {answer.reason}"
         if answer.invalid_token:
-            text += "\nthe token has expired or was revoked: set the configuration with a new Token"
-        elif answer.denied:
-            text += f"\nthe policy of the token needs this line:\n{policy_line(method, path)}"
-        raise ProviderRefused(text)
+            raise self.session.refusal(f"{text}\n")
+        remedy = outside(f"check the engine {self.full_path} in Vault, and read Vault's log")
+        if answer.denied:
+            remedy = outside(f"add this line to the policy of the Vault token:\n{policy_line(method, path)}")
+        raise ProviderRefused(text).with_remedy(remedy)
 
 
 def is_outside_role(result: object) -> bool:
@@ -413,5 +415,6 @@ def _pem(answer: Answer, key: str) -> str:
     """Return a PEM text of an answer with one final newline."""
     value = answer.data.get(key)
     if not isinstance(value, str) or not value.strip():
-        raise ProviderRefused(f"the answer of Vault contains no {key}; caserver needs Vault 1.11 or later")
+        remedy = outside("check that the address leads to Vault 1.11 or later")
+        raise ProviderRefused(f"the answer of Vault contains no {key}").with_remedy(remedy)
     return value.strip() + "\n"

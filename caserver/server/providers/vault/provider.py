@@ -260,7 +260,7 @@ class VaultProvider:
             )
             serial = read_first(pem).serial_number
         except InvalidConfig as exc:  # a file or variable of this server, so not the fault of the caller
-            return ProviderUnavailable(f"this server cannot use Vault: {exc.detail}")
+            return ProviderUnavailable.like(exc, "this server cannot use Vault")
         except CaserverError as exc:
             if self._issuers is not None:
                 self._trials.note_leaf(exc)

@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from math import inf
+from pathlib import Path
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
@@ -20,9 +21,11 @@ from msgspec import Struct
 
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Workers
-from caserver.common.text.fields import Fault, Secret
-from caserver.common.text.given_jwt import read_jwt
+from caserver.common.text.fields import Secret
+from caserver.common.text.given_jwt import GivenJWT, read_jwt
 from caserver.errors import CaserverError, InvalidConfig, ProviderRefused, ProviderUnavailable
+from caserver.remedies import outside
+from caserver.server.providers.vault import outages
 from caserver.server.providers.vault.answers import Answer, is_redirect
 from caserver.server.providers.vault.connection import Connection
 from caserver.server.providers.vault.endpoint import Login, VaultServer, resolve
@@ -39,10 +42,7 @@ _SLACK = 0.5  # seconds; the deadline of the event loop comes first, because its
 _ELECTION = 2.0  # seconds for which a standby may redirect while Vault changes its leader
 _ELECTION_PAUSE = 0.1  # seconds
 LOOKUP_PATH = "auth/token/lookup-self"
-_HEALTH: Mapping[int, str] = {
-    HTTPStatus.SERVICE_UNAVAILABLE: "is sealed",
-    HTTPStatus.NOT_IMPLEMENTED: "is not initialized",
-}
+RENEW_PATH = "auth/token/renew-self"
 
 _T = TypeVar("_T")
 
@@ -130,14 +130,18 @@ class VaultSession:
         """Whether the known life of the token is over."""
         return self.lease is not None and self.lease.left(self._clock.monotonic()) <= 0
 
-    @property
-    def refusal(self) -> str:
-        """Cause and remedy for a token that Vault no longer accepts."""
-        if self.has_use_limit and not self.has_expired:
-            return (
-                f"{self.source.name} has used up its requests (num_uses), or was revoked: {self.source.lasting_remedy}"
-            )
-        return f"{self.source.name} has expired or was revoked: {self.source.remedy}"
+    def refusal(self, heading: str) -> ProviderRefused:
+        """Return the error for a token that may not even look itself up. Vault does not say why."""
+        name, remedy = self.source.name, self.source.remedy
+        if self.has_expired:
+            cause = "has expired"
+        elif self.has_use_limit:
+            cause = "has used up its requests (num_uses), or was revoked"
+            remedy = self.source.lasting_remedy(self.facts)
+        else:
+            cause = "has expired or was revoked, or has lost its policy"
+            remedy = remedy.otherwise(outside("restore the policy of the token"), "if Vault refuses a new token, too")
+        return ProviderRefused(f"{heading}{name} {cause}").with_remedy(remedy)
 
     @contextmanager
     def trial(self) -> Iterator[Trial]:
@@ -189,16 +193,16 @@ class VaultSession:
             return
         answer = await self._without_token("post", "sys/wrapping/lookup", {"token": token.reveal()})
         if answer.ok and "creation_path" in answer.data:
-            remedy = "run `vault unwrap` with it, and use the token that this prints"
-            raise ProviderRefused(str(Fault(self.source.key, f"{self.source.name} is a wrapping token", remedy)))
+            remedy = outside("get the real token with `vault unwrap`").then(self.source.remedy)
+            raise ProviderRefused(f"{self.source.key}: {self.source.name} is a wrapping token").with_remedy(remedy)
         if not answer.failed:
             self._unwrapped = token
 
     async def read_token_file(self) -> None:
         """Use the token that ``TokenFile`` has now, if there is such a file; InvalidConfig if it is not usable."""
-        if self.endpoint.token_file is None:
+        if (file := self.endpoint.token_file) is None:
             return
-        token = Secret(_valid_token(await self._workers.run(read_text, self.endpoint.token_file, "TokenFile")))
+        token = Secret(_valid_token(await self._workers.run(read_text, file, "TokenFile"), file))
         if token != self._token:
             self._use(token, None)
 
@@ -207,11 +211,11 @@ class VaultSession:
         if self.endpoint.login is not None:
             await self._login_params(self.endpoint.login)
         answer = await self._without_token("get", HEALTH_PATH, namespace="")
-        await self._within(DEADLINE, partial(self._require_working, answer))
+        await self._within(DEADLINE, partial(self._require_working, answer, optional=True))
 
     async def renew_token(self) -> Answer:
         """Renew the token."""
-        answer = await self.call("post", "auth/token/renew-self", {})
+        answer = await self.call("post", RENEW_PATH, {})
         if answer.ok:
             self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         return answer
@@ -284,14 +288,11 @@ class VaultSession:
             await self.try_log_in()
         if answer.denied and self._token != token:
             answer = await send()
-        await self._require_working(answer, ends)
+        await self._require_working(answer, ends, optional=optional or path == HEALTH_PATH)
         if answer.denied and (trial := _trial.get()) is not None:
             trial.was_denied = True
         if answer.invalid_token and path != LOOKUP_PATH and (self.has_use_limit or not self.source.is_shared):
-            request = f"{method.upper()} {path}"
-            raise ProviderRefused(
-                f"Vault at {self.endpoint.address} refused {request}: {answer.reason}\n{self.refusal}"
-            )
+            raise self.refusal(f"Vault at {self.endpoint.address} refused {method.upper()} {path}: {answer.reason}\n")
         return answer
 
     async def _send_with_token(
@@ -306,10 +307,23 @@ class VaultSession:
             return replace(answer, invalid_token=True)
         return answer
 
-    async def _require_working(self, answer: Answer, ends: float) -> None:
+    async def _require_working(self, answer: Answer, ends: float, *, optional: bool = False) -> None:
+        """Raise an error unless the answer is a verdict of Vault. A proxy may block an ``optional`` request.
+
+        The refusal of another program must not count as a revoked token or a deleted issuer.
+        """
+        address = self.endpoint.address
+        health = partial(self._send, "get", HEALTH_PATH, namespace="", ends=ends)
         if answer.failed:
-            health = await self._send("get", HEALTH_PATH, namespace="", ends=ends)
-            raise self._unavailable(_HEALTH.get(health.status, "failed; see its log"))
+            raise outages.failed(address, answer, await health())
+        if optional:
+            return
+        if answer.is_foreign and (answer.ok or answer.invalid_token):
+            raise outages.not_vault(address, answer)
+        # Some proxies replace the text of Vault's refusals. Below /v1/v1, Vault itself refuses everything.
+        is_doubtful = answer.is_foreign or (not answer.ok and address.endswith("/v1"))
+        if is_doubtful and "sealed" not in (await health()).data:
+            raise outages.not_vault(address, answer)
 
     async def _send(
         self,
@@ -327,8 +341,7 @@ class VaultSession:
         gives_up = self._clock.monotonic() + _ELECTION
         while is_redirect((answer := await self._workers.run(send)).status):
             if answer.status != HTTPStatus.TEMPORARY_REDIRECT or self._clock.monotonic() > gives_up:
-                remedy = "set the address of the active server or of a load balancer"
-                raise self._unavailable(f"redirects ({answer.status}), which is not followed: {remedy}")
+                raise outages.redirects(self.endpoint.address, answer.status)
             await self._clock.sleep(_ELECTION_PAUSE)
         return answer
 
@@ -374,7 +387,7 @@ class VaultSession:
 
     async def _send_login(self, login: Login, ends: float, *, has_worked: bool) -> None:
         params = await self._login_params(login)
-        jwt_fault = _unwrap_jwt(login, params)
+        jwt = _unwrap_jwt(login, params)
         path = f"auth/{login.mount_path}/login"
         if login.type == "userpass":
             path += f"/{params.pop('username')}"
@@ -384,13 +397,15 @@ class VaultSession:
         if wait := self._lockout.wait_for(attempt):
             turn, advice = wait
             self._pause_ends = min(self._pause_ends, turn)
-            raise ProviderRefused(f"{refused}; {advice}")
+            raise ProviderRefused(refused).with_remedy(advice)
         answer = await self._send("post", path, params, ends=ends)
         remedy = self._lockout.note(attempt, answer)
         await self._require_working(answer, ends)
         token = answer.auth.get("client_token")
         if not answer.ok or not isinstance(token, str) or token_problem(token) is not None:
-            raise ProviderRefused(f"{refused}: status {answer.status}; {jwt_fault or remedy}")
+            cause = f"; {jwt.problem}" if jwt and jwt.problem else ""
+            remedy = outside(jwt.remedy) if jwt and jwt.problem else remedy
+            raise ProviderRefused(f"{refused}: status {answer.status}{cause}").with_remedy(remedy)
         self._use(Secret(token), TokenFacts.read(answer.auth))
         self._set_lease(answer.auth.get("lease_duration") or None, answer.auth.get("renewable"))
         _log.info("logged in to Vault", address=self.endpoint.address, method=login.type)
@@ -406,21 +421,21 @@ class VaultSession:
         self.lease = Lease(ttl, renewable is True, self._clock.monotonic()) if isinstance(ttl, int) else None
 
     def _unavailable(self, problem: str) -> ProviderUnavailable:
-        return ProviderUnavailable(f"Vault at {self.endpoint.address} {problem}")
+        return outages.unavailable(self.endpoint.address, problem)
 
 
-def _unwrap_jwt(login: Login, params: dict[str, str]) -> str:
-    """Replace the parameter ``jwt`` by the JWT in it, and return its fault."""
+def _unwrap_jwt(login: Login, params: dict[str, str]) -> GivenJWT | None:
+    """Replace the parameter ``jwt`` by the JWT in it, and return that with its fault."""
     if "jwt" not in params:
-        return ""
+        return None
     jwt = read_jwt(params["jwt"], str(dict(login.files).get("jwt", "AuthMethod.Params.jwt")), is_foreign=True)
     params["jwt"] = jwt.token
-    return jwt.problem and f"{jwt.problem}; {jwt.remedy}"
+    return jwt
 
 
-def _valid_token(text: str) -> str:
+def _valid_token(text: str, file: Path) -> str:
     token = text.strip()
     problem = token_problem(token)
     if problem is not None:
-        raise InvalidConfig(f"TokenFile: the token {problem}; write only the token into the file")
+        raise InvalidConfig(f"TokenFile: the token {problem}").with_remedy(outside(f"write only the token into {file}"))
     return token

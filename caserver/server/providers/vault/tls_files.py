@@ -13,6 +13,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.key_algorithm import tls_problem
 from caserver.pki.tls import backend_context
+from caserver.remedies import outside
 from caserver.server.providers.vault.endpoint import VaultServer
 
 
@@ -52,7 +53,7 @@ def tls_context(certificates: Certificates, *, verify: bool) -> ssl.SSLContext:
             raise InvalidConfig(f"KeyFile: {problem}") from None
         raise InvalidConfig(
             "CAFile, CAPath, CACert, CertFile, KeyFile: one is not PEM, or the key does not match the certificate"
-        ) from None
+        ).with_remedy(outside("correct the TLS files for Vault")) from None
 
 
 def read_text(path: Path, key: str) -> str:
@@ -66,4 +67,4 @@ def _setting(key: str) -> Iterator[None]:
     try:
         yield
     except text_files.Unreadable as exc:
-        raise InvalidConfig(f"{key}: {exc}") from exc
+        raise InvalidConfig(f"{key}: {exc.problem}").with_remedy(outside(exc.remedy)) from exc

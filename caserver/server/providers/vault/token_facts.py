@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
 from msgspec import Struct
 
+from caserver.remedies import Remedy, outside, run
 from caserver.server.providers.vault.endpoint import VaultServer
 
 _CREATE_PATH = "auth/token/create"
@@ -21,12 +23,13 @@ class TokenFacts(Struct, frozen=True):
     explicit_max_ttl: int = 0  # seconds
     is_from_login: bool = True  # otherwise somebody has run `vault token create`
     namespace: str = ""
+    policies: tuple[str, ...] = ()
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> TokenFacts:
         """Read the answer to a lookup or to a login."""
         path = str(data.get("path"))
-        maximum = data.get("explicit_max_ttl")
+        maximum, policies = data.get("explicit_max_ttl"), data.get("policies")
         return cls(
             has_use_limit=bool(data.get("num_uses")),  # -1 after the last use
             has_parent=data.get("orphan") is False,
@@ -35,6 +38,7 @@ class TokenFacts(Struct, frozen=True):
             explicit_max_ttl=maximum if isinstance(maximum, int) else 0,
             is_from_login=not path.startswith(_CREATE_PATH),
             namespace=str(data.get("namespace_path") or "").strip("/"),
+            policies=tuple(map(str, policies)) if isinstance(policies, list) else (),
         )
 
 
@@ -43,7 +47,7 @@ class TokenSource(Struct, frozen=True):
 
     key: str
     name: str  # of the token, in messages
-    remedy: str  # how to replace the token
+    remedy: Remedy  # how to replace the token
     is_shared: bool = False  # all servers use the same token
 
     @classmethod
@@ -51,17 +55,28 @@ class TokenSource(Struct, frozen=True):
         """Describe the source of an endpoint's token."""
         if endpoint.login is not None:
             name = f"the Vault token of the login at auth/{endpoint.login.mount_path}"
-            return cls("AuthMethod", name, "check the role of AuthMethod in Vault")
+            return cls(
+                "AuthMethod",
+                name,
+                outside(f"check the role of AuthMethod at auth/{endpoint.login.mount_path} in Vault"),
+            )
         if endpoint.token_file is not None:
             name = f"the Vault token in TokenFile {endpoint.token_file}"
-            return cls("TokenFile", name, "write a new token into that file")
+            return cls("TokenFile", name, outside(f"write a new token of Vault into {endpoint.token_file}"))
         if from_environment:
-            return cls("VAULT_TOKEN", "the Vault token in VAULT_TOKEN", "restart the server with a new VAULT_TOKEN")
-        return cls("Token", "the Vault token", "set the configuration with a new Token", is_shared=True)
+            remedy = outside("restart the server with a new token of Vault in VAULT_TOKEN")
+            return cls("VAULT_TOKEN", "the Vault token in VAULT_TOKEN", remedy)
+        remedy = outside("save a new token of Vault in the file vault.token").then(run("config set Token=@vault.token"))
+        return cls("Token", "the Vault token", remedy, is_shared=True)
 
-    @property
-    def lasting_remedy(self) -> str:
-        """How to get a token without limits."""
+    def lasting_remedy(self, facts: TokenFacts | None) -> Remedy:
+        """Return how to replace a token with these ``facts`` by one without limits."""
         if self.key == "AuthMethod":
-            return "set token_num_uses=0 in the role of AuthMethod in Vault; it applies from the next login or restart"
-        return f"{self.remedy}; create the token with `vault token create -policy=POLICY -orphan -period=72h`"
+            return outside(
+                "set token_num_uses=0 in the role of AuthMethod in Vault; it applies from the next login or restart"
+            )
+        facts = facts or TokenFacts()
+        namespace = [f"-namespace={facts.namespace}"] if facts.namespace else []
+        policies = [f"-policy={each}" for each in facts.policies if each != "default"]
+        command = shlex.join(["vault", "token", "create", *namespace, *policies, "-orphan", "-period=72h"])
+        return outside(f"create a token that lasts, with `{command}`").then(self.remedy)

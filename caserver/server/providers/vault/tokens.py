@@ -17,13 +17,14 @@ import structlog
 from caserver.common.environment import Clock
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
-from caserver.common.text.fields import Fault as SettingFault
 from caserver.common.text.fields import short_duration
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.health.faults import Fault
-from caserver.server.providers.vault.permissions import LacksPermission, check_token
-from caserver.server.providers.vault.session import Lease, VaultSession
+from caserver.remedies import Remedy, outside
+from caserver.server.providers.vault.answers import Answer
+from caserver.server.providers.vault.permissions import LacksPermission, check_token, policy_line
+from caserver.server.providers.vault.session import RENEW_PATH, Lease, VaultSession
 
 _RENEW_AT = 1 / 3  # of the token's life, which leaves time for several attempts
 _AGENT_IS_LATE_AT = 1 / 12  # of that life; Vault Agent may wait until a tenth is left before it rewrites its file
@@ -40,12 +41,12 @@ async def checked_token(session: VaultSession, full_paths: Sequence[str]) -> Asy
     except LacksPermission as exc:
         # Only a failure proves the mistake: a proxy may add the namespace.
         own = session.facts.namespace if session.facts else ""
-        outside = [path for path in full_paths if own and not path.startswith(f"{own}/")]
-        if not outside:
+        beyond = [path for path in full_paths if own and not path.startswith(f"{own}/")]
+        if not beyond:
             raise
-        problem = f"{session.source.name} belongs to the namespace {own}, and {outside[0]} is outside of it"
-        remedy = f'set Namespace to "{own}", or use a token of a namespace that contains both engines'
-        raise InvalidConfig(str(SettingFault("Namespace", problem, remedy))) from exc
+        problem = f"{session.source.name} belongs to the namespace {own}, and {beyond[0]} is outside of it"
+        remedy = outside(f'set Namespace to "{own}", or use a token of a namespace that contains both engines')
+        raise InvalidConfig(f"Namespace: {problem}").with_remedy(remedy) from exc
 
 
 async def require_accepted(session: VaultSession) -> None:
@@ -55,10 +56,8 @@ async def require_accepted(session: VaultSession) -> None:
     await session.require_unwrapped()
     answer = await session.look_up_token()
     if not answer.ok:
-        raise ProviderRefused(
-            f"Vault at {session.endpoint.address} refuses the token ({answer.reason}), so no leaf can be signed: "
-            f"{session.refusal}. If the token is still valid, restore its policy"
-        )
+        address = session.endpoint.address
+        raise session.refusal(f"Vault at {address} refuses the token ({answer.reason}), so no leaf can be signed: ")
 
 
 def change_warnings(session: VaultSession, now: datetime) -> tuple[Note, ...]:
@@ -70,7 +69,8 @@ def change_warnings(session: VaultSession, now: datetime) -> tuple[Note, ...]:
             causes.append(f"cannot be renewed; no leaf can be signed after {format_time(now.timestamp() + lease.ttl)}")
         elif session.facts.lacks_period and not session.facts.explicit_max_ttl:
             causes.append("has no period, so it ends at the max_lease_ttl of Vault, by default after 32 days")
-    return tuple(Note(NoteCode.VAULT_TOKEN_ENDS, _limit_text(session, cause), reason=cause) for cause in causes)
+    name, remedy = session.source.name, session.source.lasting_remedy(session.facts)
+    return tuple(Note(NoteCode.VAULT_TOKEN_ENDS, f"{name} {cause}; {remedy}", reason=cause) for cause in causes)
 
 
 def _limits(session: VaultSession) -> list[str]:
@@ -85,10 +85,6 @@ def _limits(session: VaultSession) -> list[str]:
     return causes
 
 
-def _limit_text(session: VaultSession, cause: str) -> str:
-    return f"{session.source.name} {cause}: {session.source.lasting_remedy}"
-
-
 def _stays(session: VaultSession) -> bool:
     """Return whether only a person replaces the token. A token from a login is in a file because a program writes it."""
     return not session.can_log_in or (session.facts is not None and not session.facts.is_from_login)
@@ -101,15 +97,18 @@ class TokenKeeper:
     session: VaultSession
     clock: Clock
     _life: float = 0.0  # seconds after the latest renewal; 0 before the first one
-    _renewal_error: str = ""
+    _refused_renewal: Answer | None = None  # the latest one, unless a later one has succeeded
     _is_final: bool = False  # a renewal that was due has not prolonged the token
     _token_number: int = 0  # of the token that these facts describe
 
     @property
     def warnings(self) -> tuple[Fault, ...]:
         """The limits of the token, as one problem."""
-        causes = _limits(self.session)
-        return (Fault("VaultTokenLimited", _limit_text(self.session, "; it also ".join(causes))),) if causes else ()
+        source, causes = self.session.source, _limits(self.session)
+        if not causes:
+            return ()
+        reason = f"{source.name} {'; it also '.join(causes)}"
+        return (Fault("VaultTokenLimited", reason, source.lasting_remedy(self.session.facts)),)
 
     @property
     def renews_in(self) -> float:
@@ -131,16 +130,18 @@ class TokenKeeper:
         if self._token_number != self.session.token_number:  # the new token may have a shorter life
             self._token_number = self.session.token_number
             self._life = 0.0
-            self._renewal_error = ""
+            self._refused_renewal = None
             self._is_final = False
         lease = self.session.lease
         if lease is None:
             return []
-        if self._life == 0.0 or self._is_due(lease):
+        # The operator may have repaired the policy. A retry must neither use up the token, nor cause logins.
+        retries = self._refused_renewal and not self.session.has_use_limit and self.session.endpoint.login is None
+        if self._life == 0.0 or self._is_due(lease) or retries:
             try:
                 await self._renew(lease)
             except ProviderRefused as exc:  # the login
-                return [Fault("VaultTokenExpiring", f"{self._end(lease, now)}: {exc.detail}")]
+                return [Fault.of("VaultTokenExpiring", exc, self._end(lease, now))]
         return self._expiry_problems(now)
 
     def _left(self, lease: Lease) -> float:
@@ -156,9 +157,9 @@ class TokenKeeper:
         """Renew the token, or log in again if that does not prolong its life."""
         if lease.renewable and not (self._is_final and self.session.has_use_limit):
             answer = await self.session.renew_token()
-            self._renewal_error = "" if answer.ok else answer.reason
-            if not answer.ok:
+            if not answer.ok and answer != self._refused_renewal:
                 _log.warning("cannot renew the Vault token", error=answer.reason)
+            self._refused_renewal = None if answer.ok else answer
         self._is_final = self._is_due(lease) and not self._is_prolonged(lease)
         if self._is_final and self.session.can_log_in:
             await self.session.log_in()
@@ -177,12 +178,23 @@ class TokenKeeper:
         if lease is None or session.endpoint.login is not None:
             return []
         why = "reached its maximum life" if lease.renewable else "cannot be renewed"
-        if self._renewal_error:
-            why = f"was not renewed ({self._renewal_error})"
+        if self._refused_renewal:
+            why = f"was not renewed ({self._refused_renewal.reason})"
         if session.endpoint.token_file is None:
-            is_ending = not lease.renewable or bool(self._renewal_error) or self._is_due(lease)
+            is_ending = not lease.renewable or bool(self._refused_renewal) or self._is_due(lease)
         else:
             is_ending = self._is_due(lease, _RENEW_AT if _stays(session) else _AGENT_IS_LATE_AT)
             why += ", and nothing has rewritten the file"
-        reason = f"{session.source.name} {why}; {self._end(lease, now)}: {session.source.remedy}, or use an AuthMethod"
-        return [Fault("VaultTokenExpiring", reason)] if is_ending else []
+        reason = f"{session.source.name} {why}; {self._end(lease, now)}"
+        return [Fault("VaultTokenExpiring", reason, self._expiry_remedy())] if is_ending else []
+
+    def _expiry_remedy(self) -> Remedy:
+        session = self.session
+        replace = session.source.lasting_remedy(session.facts)
+        if self._refused_renewal and self._refused_renewal.denied:
+            line = policy_line("post", RENEW_PATH)
+            return outside(f"add this line to the policy of the Vault token: {line}").otherwise(replace)
+        if not _stays(session):
+            writer = outside(f"check the program that writes {session.endpoint.token_file}, such as Vault Agent")
+            return writer.otherwise(replace, "if there is none")
+        return replace

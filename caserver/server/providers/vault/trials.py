@@ -12,6 +12,7 @@ from datetime import datetime
 from caserver.common.environment import Clock
 from caserver.errors import CaserverError, ProviderRefused
 from caserver.health.faults import Fault
+from caserver.remedies import outside, run
 from caserver.server.providers.ports import TRIAL_INTERVAL, TrialResult
 from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.health import reload_certificates
@@ -37,14 +38,14 @@ class VaultTrials:
         self.was_signed = False  # the latest leaf, real or on trial
         self._was_refused = False  # a leaf, since the last signature
         self._missing: list[permissions.Permission] = []  # for a renewal
-        self._failure = ""  # of a trial with a limited token, which is not repeated
+        self._failure: ProviderRefused | None = None  # of a trial with a limited token, which is not repeated
 
     def note_leaf(self, error: CaserverError | None) -> None:
         """Note the result of a request for a leaf. With a limited token, only a refusal justifies one trial."""
         self.was_signed = error is None
         if error is None:
             self._was_refused = False
-            self._failure = ""
+            self._failure = None
         elif isinstance(error, ProviderRefused):
             self._was_refused = True
 
@@ -61,24 +62,24 @@ class VaultTrials:
                 return TrialResult(failure) if failure else await self._check_renewal(for_renewal, trial, ends)
             if self._was_refused and not self._failure:
                 self._failure = await self._refusal(sign, trial)
-        if self._failure:
-            return TrialResult(f"{self._failure}\nafter the repair, request a leaf: {self._use_limit_text()}")
+        if failure := self._failure:
+            leaf = outside(f"request a leaf, because {self._use_limit_text()}")
+            remedy = failure.remedy.then(leaf) if failure.remedy else leaf
+            return TrialResult(ProviderRefused(failure.bare_detail).with_remedy(remedy))
         return TrialResult(unchecked=self._use_limit_text())
 
-    async def _refusal(self, sign: Callable[[], Awaitable[None]], trial: Trial) -> str:
-        """Return why Vault refuses the trial leaf; empty if it signs."""
+    async def _refusal(self, sign: Callable[[], Awaitable[None]], trial: Trial) -> ProviderRefused | None:
+        """Return why Vault refuses the trial leaf; None if it signs."""
         trial.was_denied = False
         try:
             await sign()
         except ProviderRefused as exc:
             await require_accepted(self._session)
             if trial.was_denied:  # the error has the policy line
-                return str(exc)
-            return (
-                f"{exc.detail}\nif the role {self._role_path} or its issuer was changed or deleted, "
-                "replace both: run `caserver roots renew-intermediate`"
-            )
-        return ""
+                return ProviderRefused.like(exc)
+            remedy = run("roots renew-intermediate", to=f"replace the role {self._role_path} and its issuer")
+            return ProviderRefused(exc.bare_detail).with_remedy(remedy)
+        return None
 
     async def _check_renewal(self, needs: _Needs, trial: Trial, ends: float) -> TrialResult:
         """Warn of missing permissions. A real renewal is no trial, because it creates a usable intermediate."""
@@ -88,9 +89,7 @@ class VaultTrials:
         trial.was_denied = bool(self._missing)  # so that further logins become rare
         if not self._missing:
             return TrialResult()
-        return TrialResult(
-            warnings=(Fault("VaultCannotRenew", permissions.missing_text(self._session, self._missing)),)
-        )
+        return TrialResult(warnings=(Fault.of("VaultCannotRenew", permissions.refusal(self._session, self._missing)),))
 
     async def check_credentials(self, now: datetime) -> TrialResult:
         """Ask Vault whether the token of this server may sign leaves, and keep that token alive."""
@@ -116,8 +115,8 @@ class VaultTrials:
             return self._use_limit_text()
         missing = await permissions.find_missing(self._session, [self._needed])
         if self._needed in missing:
-            raise ProviderRefused(permissions.missing_text(self._session, missing))
-        return permissions.missing_text(self._session, missing) if missing else ""
+            raise permissions.refusal(self._session, missing)
+        return permissions.refusal(self._session, missing).detail if missing else ""
 
     def _use_limit_text(self) -> str:
         return f"trials would use up {self._session.source.name}, which has a limited number of uses"

@@ -57,7 +57,9 @@ class Site:
             await reader.read()  # until the client gives up
         else:
             target = {"/moved": "keys?a=b", "/up": f"{self.https}/moved", "/down": f"{self.http}/keys", "/loop": path}
-            status = 302 if path in target else {"/gone": 404, "refused.test:443": 407}.get(path, 200)
+            status = (
+                302 if path in target else {"/gone": 404, "refused.test:443": 407, "down.test:443": 503}.get(path, 200)
+            )
             body = "x" * (SET_MAX + 1) if path == "/large" else path
             head = f"Location: {target.get(path)}\r\nContent-Length: {len(body)}\r\nConnection: close"
             writer.write(f"HTTP/1.1 {status} Text\r\n{head}\r\n\r\n{body}".encode())
@@ -129,6 +131,11 @@ async def test_a_proxy_carries_tls_and_alone_gets_its_password(site: Site) -> No
         with pytest.raises(ValueError, match=f"HTTPS_PROXY.*{problem}") as refused:
             await fetch(f"https://{host}.test/keys", ca, environ=environ)
         assert "hidden" not in str(refused.value)
+
+
+async def test_a_proxy_that_cannot_reach_the_target_is_not_called_wrong(site: Site) -> None:
+    with pytest.raises(ValueError, match=r"status 503; check that the proxy reaches JWKSURL$"):
+        await fetch("https://down.test/keys", site.ca, environ={"HTTPS_PROXY": site.http})
 
 
 async def test_a_direct_fetch_ignores_the_proxy(site: Site) -> None:

@@ -20,11 +20,11 @@ from caserver.server.providers.ports import Provider, SignedLeaf
 from caserver.server.providers.vault.factory import VaultFactory
 from caserver.server.providers.vault.settings import VaultAuthMethod, VaultLocal
 from caserver.server.state.stored.model import CARoot
-from tests.contract.server.providers.vault.proxy import proxy
 from tests.testkit.judges.faults import texts
 from tests.testkit.programs.openbao import Server, unique
 from tests.testkit.programs.vault import THREADS, VaultLab, listed, now, order, with_vault
 from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.programs.vault_proxy import proxy
 from tests.testkit.rigs.in_process import SteppedClock
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN
 
@@ -358,7 +358,7 @@ async def test_a_valid_token_stays_if_the_login_is_refused(leader: Leader) -> No
     provider = leader.provider(role.login())
     for _ in range(2):
         leader.clock.step(A_WHILE)
-        assert "the policy of the token needs this line" in str(await sign(provider))
+        assert "add this line to the policy of the Vault token" in str(await sign(provider))
     (policy,) = role.server.ask("GET", f"auth/{role.mount}/role/ca")["token_policies"]
     role.server.ask("PUT", f"sys/policies/acl/{policy}", {"policy": EVERYTHING})
     assert isinstance(await sign(provider), SignedLeaf)
@@ -405,4 +405,5 @@ async def test_a_revoked_token_is_not_taken_for_a_missing_permission(vault: Vaul
     refused = await sign(provider)
     assert isinstance(refused, ProviderRefused)
     assert "expired or was revoked" in refused.detail
-    assert "policy" not in refused.detail
+    assert "capabilities" not in refused.detail
+    assert str(refused.remedy).startswith("save a new token")

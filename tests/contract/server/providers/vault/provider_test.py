@@ -22,7 +22,6 @@ from caserver.server.providers.ports import SignedLeaf
 from caserver.server.providers.vault.session import Sessions
 from caserver.server.providers.vault.settings import VaultLocal
 from caserver.server.state.stored.model import HOUR
-from tests.contract.server.providers.vault.proxy import proxy
 from tests.contract.server.providers.vault.steps import prepared_on, refusal, signed_by, with_shipped_policy
 from tests.testkit.judges.faults import texts
 from tests.testkit.judges.paths import verify_chain
@@ -30,6 +29,7 @@ from tests.testkit.keys import key_pem
 from tests.testkit.programs.openbao import unique
 from tests.testkit.programs.vault import VaultLab, imported, listed, now, order, own_root, path_of, with_vault
 from tests.testkit.programs.vault_programs import both_programs
+from tests.testkit.programs.vault_proxy import proxy
 from tests.testkit.rigs.nodes import CLUSTER_ID
 
 pytestmark = both_programs

@@ -46,4 +46,4 @@ async def test_a_role_that_cannot_be_written_fails_only_leaves_with_granted_name
     plain, named = await provider.sign_leaves([order(), replace(order(), dns_names=("db",))])
 
     assert isinstance(plain, SignedLeaf)
-    assert f'needs this line:\npath "{case.intermediate}/roles/' in named.detail
+    assert f'to the policy of the Vault token:\npath "{case.intermediate}/roles/' in named.detail

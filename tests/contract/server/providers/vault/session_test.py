@@ -130,7 +130,7 @@ async def test_each_request_uses_its_namespace(openbao: Server) -> None:
 async def test_a_refused_connection() -> None:
     (port,) = free_ports(1)
     error = await failure(VaultServer(f"http://{LOOPBACK}:{port}", token=Secret(SESAME)))
-    assert error.endswith("cannot be reached: Connection refused")
+    assert "cannot be reached: Connection refused; check that Vault runs at" in error
 
 
 async def test_an_unknown_host_name() -> None:
@@ -260,7 +260,7 @@ async def test_a_refused_login_names_the_path_and_no_secret(vault_server: Server
 async def test_a_server_that_fails_has_not_refused_the_login() -> None:
     login = Login("approle", "approle", (("role_id", Secret("ca")), ("secret_id", Secret(SESAME))))
     with FixedServer(json_reply("503 Unavailable", '{"errors": ["Vault is sealed"]}')) as server:
-        assert (await failure(VaultServer(server.address, login=login))).endswith("is sealed")
+        assert "is sealed; unseal Vault" in await failure(VaultServer(server.address, login=login))
 
 
 @pytest.mark.slow

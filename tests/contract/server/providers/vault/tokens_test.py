@@ -33,7 +33,7 @@ async def test_a_change_warns_of_each_limit(vault, tmp_path, options, cause):
     token = Access(vault.server).token(**options)
     (tmp_path / "token").write_text(token)
     vault.local = VaultLocal(file_dir=tmp_path)
-    for setting, remedy in (({"token": Secret(token)}, "a new Token"), ({"token_file": "token"}, "into that file")):
+    for setting, remedy in (({"token": Secret(token)}, "Token=@"), ({"token_file": "token"}, f"into {tmp_path}")):
         inspection = await vault.provider(vault.configuration(**setting)).inspect()
         assert [cause in warning and remedy in warning for warning in inspection.warnings] == ([True] if cause else [])
 
@@ -80,7 +80,7 @@ async def test_a_token_file_that_nobody_rewrites_is_named_before_and_after_its_e
     health = await until(provider, lambda health: codes(health) == ["VaultTokenRejected"])
     (refused,) = await provider.sign_leaves([order()])
     for text in (health.problems[0].text, refused.detail):
-        assert f"{file} has expired or was revoked: write a new token into that file" in text
+        assert f"{file} has expired; write a new token of Vault into {file}" in text
     file.write_text(access.token())
     health = await provider.check_health(now())
     assert (health.problems, health.warnings) == ((), ())

@@ -86,7 +86,8 @@ async def test_a_follower_names_its_own_token_file(vault, access, files, tmp_pat
         vault.server.ask("POST", "auth/token/revoke", {"token": file.read_text()})
         reason = (await follower.reasons())["CannotSignAsLeader"]
         assert reason.startswith("n2 could not sign if it became the leader")
-        assert f"{file} has expired or was revoked: write a new token into that file" in reason
+        assert f"{file} has expired or was revoked" in reason
+        assert f"; write a new token of Vault into {file};" in reason
         assert file.read_text() not in reason
 
         file.write_text(access.wrapped_token())

@@ -512,8 +512,9 @@ async def test_a_later_leader_knows_if_the_change_is_forced(*, force: bool) -> N
 async def test_a_retry_of_an_aborted_change_gets_the_same_error(kind: type[CaserverError]) -> None:
     async with leading_node() as node:
         node.control.failures["prepare"] = kind("no: not like this")
+        advice = "; repeat the command" if kind is ProviderUnavailable else ""
         for _ in range(2):
-            with pytest.raises(CaserverError, match=r"^no: not like this$") as caught:
+            with pytest.raises(CaserverError, match=rf"^no: not like this{advice}$") as caught:
                 await node.configure({**operator_root("ec-256"), **UNLIMITED}, request_id="a1")
             assert type(caught.value) is kind
 
