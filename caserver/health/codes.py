@@ -22,7 +22,9 @@ from caserver.pki.checks import Check, Severity
 from caserver.remedies import Remedy, outside, run, runbook, wait
 
 UPKEEP_CODES = {"CleanupOwed", "IntermediateExpiring"}  # they have a grace only since release 0.6.0
-_REPAIR_KEY_SET = outside("let the servers reach that address, or correct it in the auth method")
+_REPAIR_KEY_SET = outside("let the servers reach that address, or correct it in the auth method").then(
+    run("doctor", to="fetch the keys at once")
+)
 _FETCH_ROOTS = outside("let them fetch /v1/connect/ca/roots again, or restart them")
 _REPLACE = run("forecast", to="see how to replace it")
 _HOST_PROBLEM = runbook("host-problem")

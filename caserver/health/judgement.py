@@ -27,6 +27,7 @@ _WITHOUT_LEADER = (
 )  # no command helps before they end; the most telling one first
 _CONSEQUENCES = {
     REVOKING,
+    "RootDistrusted",
     "CleanupOwed",
     "CANotInitialized",
     "SigningFails",

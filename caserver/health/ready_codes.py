@@ -38,7 +38,9 @@ class Code(NamedTuple):
 READY_CODES = {
     "NoLeader": Code(
         "This server knows no leader, so it cannot get leaves signed or make changes.",
-        outside("check that the servers reach each other on their Raft ports").otherwise(SERVER_DOWN),
+        wait(ELECTION_GRACE, until="the servers have elected a leader")
+        .otherwise(outside("check that the servers reach each other on their Raft ports"))
+        .otherwise(SERVER_DOWN),
         grace=ELECTION_GRACE,
     ),
     "NotFounded": Code(

@@ -6,6 +6,7 @@ import re
 import sys
 import textwrap
 from collections.abc import Iterator
+from math import inf
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.checkup import label
@@ -65,7 +66,7 @@ class Screen:
         most = 1 if width == _WIDTH else _LONG  # a narrow terminal gets more lines instead of fewer words
         facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, most)]
         advice = self._next if len(self._next) <= _STEP_MAX else str(run("doctor", to="read the remedy"))
-        step = _item(paint("Next:", Colour.STRONG), advice, _LABEL, width, _STEP_MAX)
+        step = _item(paint("Next:", Colour.STRONG), advice, _LABEL, width, None)
         problems = self._problems(width, _HEIGHT - len(facts) - len(step) - 4)  # the headline, and three empty lines
         parts = ([paint(self._judgement.headline, _COLOURS[self._judgement.word])], problems, facts, step)
         return "\n\n".join("\n".join(each) for each in parts if each)
@@ -176,10 +177,16 @@ class Screen:
         return "has expired" if (time := self._left(instant)) == "expired" else f"expires in {time}"
 
 
-def _item(title: str, text: str, indent: int, width: int, most: int) -> list[str]:
-    """Return a text beside its title, in ``most`` lines at most. A command stays in one line, so that it can be copied."""
+def _item(title: str, text: str, indent: int, width: int, most: int | None) -> list[str]:
+    """Return a text beside its title, in ``most`` lines at most.
+
+    A command stays in one line, so that it can be copied. Without a limit, that line may be longer than ``width``.
+    """
+    room = width - indent if most else inf
     text = printable(text.replace(".\n", ". ").replace("\n", "; "))
-    text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < width - indent else found[0], text)
-    wrapped = textwrap.wrap(text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False)
+    text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < room else found[0], text)
+    wrapped = textwrap.wrap(
+        text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False, break_long_words=bool(most)
+    )
     lines = [each.replace("\0", " ") for each in wrapped]
     return [padded("" if number else title, indent) + line for number, line in enumerate(lines)]
