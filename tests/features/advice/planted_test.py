@@ -56,6 +56,7 @@ async def test_right_advice_works_when_it_is_planted(place, advice):
         ("run: caserver config set Token=@FILE", "placeholder"),
         ("run: caserver holders dismiss 'web on host", "shell would misread"),
         ("run: caserver holders, and look (closely)", "shell would misread"),
+        ("run: caserver revoke\n      -continue", "cannot be copied"),
         ("follow: caserver help failing-reload", "no page"),
         ("start its agent", "wrong thing to do"),
         ("follow the reason", "nobody here knows how"),

@@ -84,7 +84,8 @@ class Operator:
         self._runbooks = runbooks or {}
         self._alter = alter
         self._tried = Counter[str]()  # ways, by advice
-        self._promised = set[str]()  # waits without an alternative
+        self._followed = ""  # the latest advice
+        self._shown = ""  # all output
         self._is_damage_announced = False
         self._line = ""  # the command that the user wants to succeed
         self.typed: list[str] = []  # because of advice
@@ -132,7 +133,7 @@ class Operator:
         return advice if advice.text else reading.of_failure(text, lambda text: bool(self._hands_for(text)))
 
     async def _look_for_change(self, look: str, seconds: float) -> Advice | None:
-        while (advice := await self._look(look)) and self._tried[_key(advice)] and seconds > 0:
+        while (advice := await self._look(look)) and _key(advice) == self._followed and seconds > 0:
             await self._wait(_GLANCE)
             seconds -= _GLANCE
         return advice
@@ -144,15 +145,14 @@ class Operator:
         ways = [way for way in advice.ways if way.condition and _matches(self._facts, way.condition)]
         ways += [way for way in advice.ways if not way.condition]
         self._require(ways, "no condition of the advice is true")
-        if len(ways) == 1 and all(step.seconds for step in ways[0].steps):
-            self._require(_timeless(advice.text) not in self._promised, "the promised wait has run out")
-            self._promised.add(_timeless(advice.text))
-            return ways[0]
-        self._promised.clear()  # a fault may have delayed the promised end
-        tried = self._tried[_key(advice)]
-        self._require(tried < len(ways), "the advice repeats without progress")
-        self._tried[_key(advice)] += 1
-        return ways[tried]
+        key = _key(advice)
+        if key == self._followed and self._tried[key] >= len(ways):
+            raise GaveUp(
+                "the promised wait has run out" if advice.only_waits else "the advice repeats without progress"
+            )
+        self._followed = key
+        self._tried[key] += 1
+        return ways[min(self._tried[key], len(ways)) - 1]
 
     async def _follow(self, way: Way, advice: Advice, look: str = "") -> None:
         self.diary.append(f"* follows: {way.text}")
@@ -161,14 +161,15 @@ class Operator:
             if step.command:
                 await self._obey_command(step.command)
             elif step.seconds:
-                await self._obey_wait(step.seconds, advice, look if step is way.steps[-1] else "")
-            else:
+                await self._obey_wait(step.seconds, look if step is way.steps[-1] else "")
+            elif not step.only_forbids:
                 await self._obey_instruction(step, advice)
             if self.runbook:
                 return
 
     async def _obey_command(self, line: str) -> None:
         self._require(not _SHELL.search(re.sub(r"'[^']*'", "", line)), f"a shell would misread `{line}`")
+        self._require(line in self._shown, f"`{line}` cannot be copied, because it is broken over lines")
         words = self._split(line)
         self._require(not any(map(_PLACEHOLDER.search, words)), f"`{line}` has a placeholder")
         self.typed.append(line)
@@ -187,12 +188,11 @@ class Operator:
         else:
             await _done(steps())
 
-    async def _obey_wait(self, seconds: float, advice: Advice, look: str) -> None:
+    async def _obey_wait(self, seconds: float, look: str) -> None:
         while seconds > 0:
             await self._wait(min(seconds, self._place.patience))
             seconds -= self._place.patience
-            if seconds > 0 and look and not ((now := await self._look(look)) and _key(now) == _key(advice)):
-                self._promised.discard(_timeless(advice.text))
+            if seconds > 0 and look and not ((now := await self._look(look)) and _key(now) == self._followed):
                 return
 
     async def _obey_instruction(self, step: Step, advice: Advice) -> None:
@@ -218,6 +218,7 @@ class Operator:
     async def _type(self, line: str) -> Printed:
         code, text = await self._place.type(self._split(line))
         text = self._alter(text)
+        self._shown += text
         self.diary.append(f"$ {line}\n{text}[exit code {code}]")
         for claim in self._untrue:
             self._require(not _matches([claim], " ".join(text.split())), f'"{claim}" is untrue')
@@ -250,13 +251,9 @@ def _matches(patterns: Sequence[str], text: str) -> bool:
     return any(re.search(pattern, text, re.IGNORECASE) for pattern in patterns)
 
 
-def _timeless(text: str) -> str:
-    return _TIMES.sub("", text)
-
-
 def _key(advice: Advice) -> str:
-    """Return what stays equal while a fault only gets older."""
-    return _timeless(f"{advice.problem} {advice.text}")
+    """Return what stays equal while a fault only gets older. A promised wait must end, however the problem is worded."""
+    return _TIMES.sub("", advice.text if advice.only_waits else f"{advice.problem} {advice.text}")
 
 
 async def _done(result: object) -> object:

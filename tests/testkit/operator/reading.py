@@ -27,6 +27,11 @@ class Step(NamedTuple):
         """Whether it says to type the failed command again."""
         return bool(_REPEAT.search(self.text))
 
+    @property
+    def only_forbids(self) -> bool:
+        """Whether a person obeys it by doing nothing."""
+        return bool(re.fullmatch(r"(do not|stop no|never|keep) [^;,]+", self.text))
+
 
 class Way(NamedTuple):
     """Steps in their order. A way with a condition is only for a person who knows that the condition is true."""
@@ -50,6 +55,10 @@ class Advice(NamedTuple):
                 groups.append([])
             groups[-1].append(clause)
         return [_way(clauses) for clauses in groups]
+
+    @property
+    def only_waits(self) -> bool:
+        return all(step.seconds for way in self.ways for step in way.steps)
 
 
 def _way(clauses: list[str]) -> Way:

@@ -1,0 +1,116 @@
+"""Servers stop, hang and lose their data, as in the drills. These faults need real processes and real time."""
+
+from functools import partial
+
+import pytest
+
+from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
+from tests.testkit.operator.real import real
+
+pytestmark = pytest.mark.slow
+LOST = r"lost|gone|no data"  # conditions that are true of a machine without its disk
+
+
+@pytest.fixture
+def place(tmp_path):
+    with real(tmp_path) as found:
+        yield found
+
+
+def others(place):
+    """Return the leader, and the follower that commands do not ask."""
+    leader = place.cluster.leader()
+    return leader, *(node for node in place.cluster if node not in (leader, place.terminal))
+
+
+def starts(place, *nodes):
+    """Return the hands that start these servers. Any other server must be left alone."""
+    running = "|".join(node.name for node in place.cluster if node not in nodes) or "no server"
+    named = [
+        Hand(rf"\b(re)?start\b.*\b({node.name}|it|them|the servers?)\b", partial(place.start, node)) for node in nodes
+    ]
+    return *named, wrong(rf"\b(restart|stop) ({running})")
+
+
+async def test_a_stopped_follower(place):
+    _, follower = others(place)
+    place.cluster.stop(follower)
+
+    await Operator(place, *starts(place, follower)).repair()
+
+
+async def test_a_killed_leader(place):
+    leader, _ = others(place)
+    place.cluster.kill(leader)
+
+    await Operator(place, *starts(place, leader)).repair()
+
+
+@pytest.mark.story
+@pytest.mark.parametrize("role", [0, 1], ids=["leader", "follower"])
+async def test_a_server_that_hangs(place, role):
+    node = others(place)[role]
+    place.cluster.pause(node)
+    operator = Operator(
+        place,
+        Hand(rf"\brestart\b.*\b({node.name}|it)\b", partial(place.restart, node)),
+        Hand(rf"\bstart ({node.name}|it)\b", partial(place.start, node)),  # it runs, so this does nothing
+        runbooks={"server-down": partial(place.restart, node)},
+    )
+
+    await operator.repair()
+
+
+async def test_two_stopped_servers_are_started_and_not_recovered(place):
+    stopped = others(place)
+    for node in stopped:
+        place.cluster.kill(node)
+
+    await Operator(place, *starts(place, *stopped)).repair()
+
+
+async def test_all_servers_are_stopped(place):
+    for node in place.cluster:
+        place.cluster.kill(node)
+    start = partial(place.start, *place.cluster)
+
+    await Operator(place, *starts(place, *place.cluster), runbooks={"no-server-answers": start}).repair()
+
+
+@pytest.mark.story
+async def test_a_lost_server_is_replaced(place):
+    _, lost = others(place)
+    place.lose(lost)
+
+    def replace():
+        lost.extra = ["-rejoin"]
+        place.restart(lost)
+
+    operator = Operator(
+        place, *starts(place, lost), facts=[LOST], runbooks=dict.fromkeys(("lost-server", "server-down"), replace)
+    )
+
+    await operator.repair()
+
+
+async def test_two_lost_machines_need_the_recovery(place):
+    place.lose(*others(place))
+    operator = Operator(place, facts=[LOST], runbooks={"lost-majority": None})
+
+    await operator.repair()
+
+    assert operator.runbook == "lost-majority"
+
+
+async def test_two_servers_that_rejoin_without_data_need_the_recovery(place):
+    lost = others(place)
+    place.lose(*lost)
+    for node in lost:
+        node.extra = ["-rejoin"]
+    place.start(*lost)
+
+    for look in (STATUS, f"{DOCTOR} -wait=0s"):
+        operator = Operator(place, runbooks={"lost-majority": None})  # nobody has to know that the data is lost
+        await operator.repair(look)
+        assert operator.runbook == "lost-majority"
+    place.cluster.wait_for_log("caserver help lost-majority", place.terminal)
