@@ -8,6 +8,7 @@ Begin with ``rotation``, or with ``revocation``.
 * ``bridge``: whether the old root cross-signs. ``root_change``: warns of proxies that would be left behind.
 * ``path_limits``: finds limits of old roots, such as a path length, that the new chain would break.
 * ``preparation``: has the provider create and cross-sign the root. ``chain_proof``: tests the chains with handshakes.
+* ``provider_advice``: what to do after a provider has failed during a change.
 * ``signing_request``: the CSR for an external CA. ``former_roots``: undo, distrust and withdraw.
 * ``barred_roots``: keeps distrusted and withdrawn keys away.
   ``returning_root``: when a withdrawn external root may return.

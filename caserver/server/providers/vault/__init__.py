@@ -9,7 +9,7 @@ Begin with ``provider``.
 * ``endpoint``: which address and credentials count, also from ``VAULT_ADDR``.
   ``tls_files``: the certificates for the connection.
 * ``pki_engine``: the paths of Vault's API. ``connection``, ``answers``: HTTP, with its limits.
-  ``standbys``: reaches the active server.
+  ``standbys``: reaches the active server. ``outages``: the errors when no usable answer comes.
 * ``session``: logs in. ``lockout``: limits failed logins. ``tokens``: checks and renews the token.
   ``token_facts``: its limits.
 *
