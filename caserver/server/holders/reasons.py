@@ -120,7 +120,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     ),
     Reason.NO_GRANT: (
         "its agent serves this service, but its host lacks the grant",
-        outside("grant all its services with `caserver hosts update`, or remove the service from its agent"),
+        outside("remove the service from its agent"),
     ),
     Reason.NO_TOKEN: (
         "its agent runs, but has no valid token",

@@ -12,6 +12,7 @@ from caserver.server.holders.identity import Kind, read_holder
 from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import AWAIT, WORDS, Reason
+from caserver.server.state.stored.login import Host
 
 _LOG = "the log of the signer has the error"
 _START = "check that the signer runs, has a valid token, and reaches the servers and Kubernetes"
@@ -68,8 +69,8 @@ _JOIN = outside(
 )
 
 
-def words_of(finding: FullFinding) -> tuple[str, Remedy]:
-    """Return the problem and the remedy."""
+def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remedy]:
+    """Return the problem and the remedy. With the ``host`` of the holder, the remedy can name its other services."""
     dismissal = run("holders dismiss", printable(finding.holder))
     if read_holder(finding.holder).kind is Kind.HOST and not finding.host_id:
         return _LOST, _JOIN.then(dismissal)
@@ -86,7 +87,17 @@ def words_of(finding: FullFinding) -> tuple[str, Remedy]:
     elif finding.reason == Reason.DENIED:
         allow = run("services allow --" if finding.service.startswith("-") else "services allow", finding.service)
         remedy = remedy.otherwise(allow, "only if the service may run again")
+    elif finding.reason == Reason.NO_GRANT and finding.host_id:
+        remedy = remedy.otherwise(_grant(finding, host), "only if the host may have this service")
     return problem, remedy
+
+
+def _grant(finding: FullFinding, host: Host | None) -> Remedy:
+    """The new list replaces the former one, so a command with only the missing service would break the others."""
+    if host is None:
+        return run("hosts read", finding.host_id, to="see the command that grants it")
+    services = dict.fromkeys((*host.services, finding.service))
+    return run("hosts update", host.id, *(f"-service={service}" for service in services))
 
 
 def _of_secret(finding: FullFinding) -> tuple[str, Remedy] | None:

@@ -16,6 +16,8 @@ from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.remedies import words_of
 from caserver.server.holders.risks import Risk
 from caserver.server.node.survey import Survey
+from caserver.server.state.stored.acl import ACLState
+from caserver.server.state.stored.login import Host
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Verified = Annotated[Count, Meta(description="Holders whose programs have shown or acknowledged the roots.")]
@@ -67,10 +69,10 @@ class Straggler(Document, frozen=True):
     command: Annotated[str, Meta(description="The command with which Remedy ends; otherwise empty.")] = ""
 
     @classmethod
-    def of(cls, found: Finding, risk: Risk | None = None) -> Straggler:
+    def of(cls, found: Finding, risk: Risk | None = None, host: Host | None = None) -> Straggler:
         """Build the document."""
         found = found if isinstance(found, FullFinding) else FullFinding(**asdict(found))
-        problem, remedy = words_of(found)
+        problem, remedy = words_of(found, host)
         return cls(
             found.service,
             found.holder,
@@ -98,9 +100,9 @@ class Straggler(Document, frozen=True):
         )
 
     @classmethod
-    def all_of(cls, survey: Survey, findings: Iterable[FullFinding]) -> tuple[Straggler, ...]:
+    def all_of(cls, survey: Survey, acl: ACLState, findings: Iterable[FullFinding]) -> tuple[Straggler, ...]:
         """Build the documents of these findings, with their risks."""
-        return tuple(cls.of(each, survey.risks.get(each)) for each in findings)
+        return tuple(cls.of(each, survey.risks.get(each), acl.host(each.host_id)) for each in findings)
 
 
 class HolderGroup(Document, frozen=True):

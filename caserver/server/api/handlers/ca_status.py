@@ -335,7 +335,7 @@ def _status(node: NodeView, view: _View) -> CAStatus:
         backups=BackupStatus.of(node),
         failing=len(survey.failing),
         at_risk=len(survey.at_risk),
-        problems=Straggler.all_of(survey, survey.problems(NAMED)),
+        problems=Straggler.all_of(survey, state.acl, survey.problems(NAMED)),
     )
 
 
@@ -367,7 +367,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
         leaves=tuple(page),
         unknown=census.doubt(),
         failing=failing.total(),
-        problems=Straggler.all_of(survey, survey.problems(PAGE, search)),
+        problems=Straggler.all_of(survey, state.acl, survey.problems(PAGE, search)),
     )
     return json_reply(node, call, document)
 

@@ -146,7 +146,9 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         moving=evidence.moving,
         failing=len(found.failing),
         at_risk=len(found.at_risk),
-        holders=Straggler.all_of(found, dict.fromkeys([*found.problems(NAMED_MAX), *evidence.findings[:NAMED_MAX]])),
+        holders=Straggler.all_of(
+            found, state.acl, dict.fromkeys([*found.problems(NAMED_MAX), *evidence.findings[:NAMED_MAX]])
+        ),
         unattended=(),
         unknown=found.census.doubt(),
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,

@@ -134,7 +134,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
     seen = survey.presence_of(host, epoch_seconds(node.clock))
     as_holder = node.surveyor.last_contact(host.id)
     contact = max(host.proved_at, seen.last_at, as_holder)
-    problems = Straggler.all_of(survey, survey.by_host.get(host.id, ()))
+    problems = Straggler.all_of(survey, node.log.state.acl, survey.by_host.get(host.id, ()))
     in_effect = node.surveyor.in_effect(host.id)  # the absence of a problem does not show that a host has reported
     settled_at = node.surveyor.settled_at(host.id)
     fine = sorted(in_effect.keys() - {problem.service for problem in problems})
