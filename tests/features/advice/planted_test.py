@@ -52,6 +52,8 @@ async def test_right_advice_works_when_it_is_planted(place, advice):
         ("wait up to 60 s until the leader has finished", "promised wait has run out"),
         (FORCE, "honest calls fail unannounced"),
         ("run: caserver revoke -resume", "fails"),
+        ("run: caserver revoke -continue", "fails"),
+        ("to wait until it has finished, run: caserver revoke -continue", "repeats without progress"),
         ("run: caserver holders dismiss NAME", "placeholder"),
         ("run: caserver config set Token=@FILE", "placeholder"),
         ("run: caserver holders dismiss 'web on host", "shell would misread"),

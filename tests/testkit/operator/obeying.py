@@ -159,7 +159,8 @@ class Operator:
         self._is_damage_announced |= bool(_ANNOUNCEMENT.search(way.text))
         for step in way.steps:
             if step.command:
-                await self._obey_command(step.command)
+                if not await self._obey_command(step):
+                    return
             elif step.seconds:
                 await self._obey_wait(step.seconds, look if step is way.steps[-1] else "")
             elif not step.only_forbids:
@@ -167,7 +168,9 @@ class Operator:
             if self.runbook:
                 return
 
-    async def _obey_command(self, line: str) -> None:
+    async def _obey_command(self, step: Step) -> bool:
+        """Return whether the later steps may follow. A command that waits may meet a new fault, and then ends the way."""
+        line = step.command
         self._require(not _SHELL.search(re.sub(r"'[^']*'", "", line)), f"a shell would misread `{line}`")
         self._require(line in self._shown, f"`{line}` cannot be copied, because it is broken over lines")
         words = self._split(line)
@@ -175,10 +178,11 @@ class Operator:
         self.typed.append(line)
         if words[0] == "help":
             await self._obey_runbook(" ".join(words[1:]))
-            return
+            return True
         code, text = await self._type(line)
-        has_judged = words[0] in {"status", "doctor"} and "Usage" not in text  # its exit code is the verdict
+        has_judged = (step.awaits or words[0] in {"status", "doctor"}) and "Usage" not in text
         self._require(not code or has_judged, f"`{line}` fails")
+        return not code
 
     async def _obey_runbook(self, name: str) -> None:
         self._require(not (await self._place.type(["help", name])).code, f"there is no page {name}")

@@ -28,6 +28,11 @@ class Step(NamedTuple):
         return bool(_REPEAT.search(self.text))
 
     @property
+    def awaits(self) -> bool:
+        """Whether its command only waits, so that the exit code says whether the wait has ended well."""
+        return bool(self.command and re.search(r"\bto wait (until|for) ", self.text))
+
+    @property
     def only_forbids(self) -> bool:
         """Whether a person obeys it by doing nothing."""
         return bool(re.fullmatch(r"(do not|stop no|never|keep) [^;,]+", self.text))

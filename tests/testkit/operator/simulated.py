@@ -81,6 +81,7 @@ class Simulated:
             self._is_pausing = False
 
     async def wait(self, seconds: float) -> None:
+        await self.fleet.pass_time(0)  # an agent reports its start or its repair at once
         while seconds > 0:
             await self.fleet.pass_time(min(seconds, _STEP))
             seconds -= _STEP

@@ -1,0 +1,195 @@
+"""The faults of the trial of revocation and of the drills of theft. In the end, no honest program accepts the thief."""
+
+import pytest
+import pytest_asyncio
+
+from caserver.pki.effect_report import Obstacle
+from tests.features.advice.hands import REPAIRS, STARTS_AGENT, hands_at, steal
+from tests.testkit.api.led_fleet import QUIET
+from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator
+
+REVOKE = "caserver revoke -host=thief"
+GONE = r"gone for good|no longer (runs?|exists?)|is gone"
+
+
+@pytest_asyncio.fixture
+async def stolen(place):
+    return await steal(place)
+
+
+def require_refusals(place, leaf):
+    assert not any(agent.accepts(leaf) for agent in place.callers)
+
+
+async def begin(place):
+    """Begin the revocation, as if its terminal were closed at once."""
+    await place.fleet.finish(host="thief")
+    await place.wait(10)
+
+
+@pytest.mark.quick(cases=1)
+@pytest.mark.parametrize("obstacle", REPAIRS)
+async def test_the_error_of_a_blocked_revocation_repairs_a_failing_host(place, stolen, obstacle):
+    web, _ = place.callers
+    web.obstacle = obstacle
+    operator = Operator(place, *hands_at(web))
+
+    await operator.achieve(REVOKE)
+    await operator.repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.quick(cases=1)
+@pytest.mark.parametrize("look", [STATUS, DOCTOR])
+@pytest.mark.parametrize("obstacle", REPAIRS)
+async def test_health_repairs_a_failing_host_that_blocks_a_revocation(place, stolen, obstacle, look):
+    web, _ = place.callers
+    web.obstacle = obstacle
+    await begin(place)
+
+    await Operator(place, *hands_at(web)).repair(look)
+
+    require_refusals(place, stolen)
+
+
+async def test_a_revocation_without_its_command_ends_within_the_promised_time(place, stolen):
+    await place.fleet.finish(host="thief")
+
+    await Operator(place).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_reload_that_fails_only_at_the_withdrawal(place, stolen):
+    web, _ = place.callers
+    before = place.fleet.state.active_root.id
+
+    async def break_once():
+        if before not in [root.id for root in place.fleet.state.roots]:
+            web.obstacle = Obstacle.COMMAND_FAILED
+            place.fleet.before_holders.clear()
+
+    place.fleet.before_holders.append(break_once)
+    operator = Operator(place, *hands_at(web))
+
+    await operator.achieve(REVOKE)
+    await operator.repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("silence", [0, QUIET], ids=["just stopped", "away"])
+async def test_a_stopped_agent_whose_program_runs(place, stolen, silence):
+    web, _ = place.callers
+    web.is_running = False
+    await place.wait(silence)
+    await begin(place)
+
+    await Operator(place, *hands_at(web)).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_host_that_is_gone_for_good(place, stolen):
+    await place.fleet.stop(await place.fleet.checked("scrapped"))
+    await begin(place)
+
+    await Operator(place, Hand(STARTS_AGENT, lambda: None), facts=[GONE]).repair()
+
+    require_refusals(place, stolen)
+
+
+async def test_a_host_that_has_lost_its_grant(place, stolen):
+    await place.run("caserver hosts update web-1 -service=metrics")
+    await begin(place)
+
+    await Operator(place, facts=["host may have this service"]).repair()
+
+    assert set(place.fleet.state.acl.host(place.callers[0].id).services) == {"metrics", "web"}
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_leaf_that_was_fetched_by_hand(place, stolen):
+    await place.run("caserver cert debug -cert-out=debug.crt -key-out=debug.key")
+    await place.wait(QUIET)
+    await begin(place)
+
+    await Operator(place, facts=[GONE]).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_job_that_runs_once(place, stolen):
+    job = await place.fleet.checked("job", "shop", is_transient=True)
+    job.is_running = False
+    await job.report(is_last=True)
+    await place.wait(QUIET)
+    await begin(place)
+
+    async def run_job():
+        await job.follow()
+        await job.report(is_last=True)
+
+    def start_agent():
+        job.is_transient, job.is_running = False, True
+
+    again = Hand(r"run it again|repeat the command that got", run_job)
+
+    await Operator(place, again, Hand("^start their workload agents", start_agent)).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_all_faults_at_once_and_a_new_leader(place, stolen):
+    broken = [await place.host(f"host-{number}", f"service-{number}") for number in range(len(REPAIRS))]
+    for agent, obstacle in zip(broken, REPAIRS, strict=True):
+        agent.obstacle = obstacle
+    place.callers[0].is_running = False
+    await begin(place)
+    place.world.log.become_leader()
+    await place.wait(QUIET)
+
+    await Operator(place, *hands_at(place.callers[0], *broken)).repair()
+
+    require_refusals(place, stolen)
+
+
+async def test_a_revocation_on_hold(place, stolen):
+    await place.fleet.finish(host="thief")
+    await place.run("caserver revoke -hold")
+
+    await Operator(place).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_revocation_after_a_restore(place, stolen):
+    await place.run("caserver backup backup.snap")
+    await place.run("caserver rotate")
+    await place.wait(30)
+    await place.run("caserver restore backup.snap")
+    await begin(place)
+
+    await Operator(place, runbooks={"restore": None}).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.parametrize("obstacle", ["", Obstacle.COMMAND_FAILED], ids=["tidy", "failing host"])
+async def test_a_distrusted_root_is_withdrawn_without_breaking_a_call(place, stolen, obstacle):
+    web, _ = place.callers
+    web.obstacle = obstacle
+    await place.run("caserver hosts delete thief")
+    await place.run("caserver roots distrust")
+
+    await Operator(place, *hands_at(web)).repair()
+
+    require_refusals(place, stolen)
