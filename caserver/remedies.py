@@ -69,6 +69,11 @@ class Remedy(NamedTuple):
         """The command with which the sentence ends, also if it is only an alternative; otherwise empty."""
         return self.steps[-1].target if self.steps[-1].kind is StepKind.COMMAND else ""
 
+    @property
+    def commands(self) -> tuple[str, ...]:
+        """Each command in the sentence that calls the servers."""
+        return tuple(step.target for step in self.steps if step.target and step.kind is not StepKind.RUNBOOK)
+
     def __str__(self) -> str:
         """Return the remedy as one sentence, without a capital or a full stop."""
         parts = []
@@ -92,6 +97,11 @@ def runbook(name: str, *, to: str = "") -> Remedy:
 def outside(instruction: str) -> Remedy:
     """Return a step that no command of caserver can take, such as "unseal Vault at https://vault:8200"."""
     return Remedy((Step(StepKind.OUTSIDE, instruction),))
+
+
+def received(sentence: str, command: str) -> Remedy:
+    """Return a remedy that an answer has only as a sentence, with the command in that sentence, if it has one."""
+    return Remedy((Step(StepKind.OUTSIDE, sentence, command),))
 
 
 def wait(seconds: float, *, until: str) -> Remedy:

@@ -283,8 +283,9 @@ def finding(
     row = row_of(code)
     is_warning = row.severity is Severity.WARNING
     is_pending = max(0.0, lasted) < row.grace
-    remedy = remedy or usual_remedy(code)
-    return Check(name, text, str(remedy), fails_at, is_warning, code, is_pending, subject, remedy.command)
+    return Check(name, text, "", fails_at, is_warning, code, is_pending, subject).with_remedy(
+        remedy or usual_remedy(code)
+    )
 
 
 def replaced_code(code: str) -> str:
@@ -295,7 +296,7 @@ def replaced_code(code: str) -> str:
 def explained_by(check: Check, causes: Iterable[Check]) -> Check:
     """Give a consequence the remedy of the first of its causes, if there is one."""
     cause = next(iter(causes), None)
-    return check._replace(remedy=cause.remedy, command=cause.command) if cause else check
+    return check._replace(remedy=cause.remedy, command=cause.command, commands=cause.commands) if cause else check
 
 
 def most_exact(checks: Sequence[Check]) -> list[Check]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
-from caserver.remedies import Remedy, outside, run, wait
+from caserver.remedies import Remedy, outside, received, run, wait
 
 if TYPE_CHECKING:
     from email.message import Message
@@ -192,7 +192,7 @@ def _check_holder(holder: Straggler, now: datetime) -> Check:
         code,
         "holders",
         text,
-        outside(holder["Remedy"]) if holder["Remedy"] else None,
+        received(holder["Remedy"], holder.get("Command", "")) if holder["Remedy"] else None,
         fails_at=breaks_at,
         subject=subject,
     )
@@ -269,9 +269,9 @@ def _first_remedy(blockers: Blockers, *, goes_on: bool = False) -> Remedy:
     """Return the remedy of the first blocker. If the sentence ``goes_on``, backticks show where its command ends."""
     if blockers["Named"]:
         holder = blockers["Named"][0]
-        text, command = holder["Remedy"], holder.get("Command")
+        text, command = holder["Remedy"], holder.get("Command", "")
         text = f"{text.removesuffix(f': {command}')} `{command}`" if command and goes_on else text
-        return outside(f"for {holder['Service']} on {holder['Holder']}, {text}")
+        return received(f"for {holder['Service']} on {holder['Holder']}, {text}", command)
     if blockers["Vanished"]:
         dismissal = run("holders dismiss -vanished")
         return outside("start the vanished machines").otherwise(dismissal, "only if they no longer run")

@@ -31,10 +31,7 @@ def check_reported(facts: Facts) -> list[Check]:
     checks = [*(of_ca or passed), *(of_this_server or [Check(HERE, "healthy")])]
     if facts.revocation and facts.revocation.get("Finishes"):  # its remedy then depends on what blocks it
         remedy = revocation_remedy(facts.revocation)
-        checks = [
-            check._replace(remedy=str(remedy), command=remedy.command) if check.code == REVOKING else check
-            for check in checks
-        ]
+        checks = [check.with_remedy(remedy) if check.code == REVOKING else check for check in checks]
     return most_exact(checks)
 
 

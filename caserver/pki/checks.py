@@ -8,6 +8,8 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import NamedTuple, TypedDict
 
+from caserver.remedies import Remedy
+
 SKEW_MAX = timedelta(seconds=30)  # the servers of the CA tolerate as much between them
 
 PORTABLE_NAME = re.compile(r"[A-Za-z0-9._-]+")  # SPIFFE-ID 2.2; Consul allows more
@@ -35,7 +37,12 @@ class Check(NamedTuple):
     code: str = ""  # of a finding of the servers
     is_pending: bool = False
     subject: str = ""  # if a finding concerns one server, holder, certificate or folder
-    command: str = ""  # the command in the result, if it is the whole repair
+    command: str = ""  # the command that completes the repair
+    commands: tuple[str, ...] = ()  # all commands in the remedy that call the servers
+
+    def with_remedy(self, remedy: Remedy) -> Check:
+        """Return the check with this remedy."""
+        return self._replace(remedy=str(remedy), command=remedy.command, commands=remedy.commands)
 
     @property
     def severity(self) -> Severity:

@@ -13,6 +13,7 @@ from caserver.cli.ca.first_root import NO_TOKENS, cause_of_no_root, may_lack_roo
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
+from caserver.cli.calls.own_flags import with_own_flags_in
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
@@ -146,7 +147,7 @@ def _check_of(result: CheckResult) -> Check:
     return Check(
         result["Name"],
         result["Result"],
-        result["Remedy"],
+        with_own_flags_in(result["Remedy"], result.get("Commands", ())),
         datetime.fromisoformat(result["FailsAt"]) if result["FailsAt"] else None,
         is_warning=result["Severity"] == Severity.WARNING,
         code=result["Code"],

@@ -13,6 +13,7 @@ from caserver.cli.ca.checkup import label
 from caserver.cli.ca.holder_narrator import awaited
 from caserver.cli.ca.next_step import next_step
 from caserver.cli.ca.verdict import Verdict
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.lists import relative
 from caserver.cli.printers.output import counted, left
@@ -22,7 +23,6 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.health.facts import HOSTS
 from caserver.health.holders import revocation_facts
 from caserver.pki.checks import as_documents
-from caserver.remedies import run
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca_status import CAStatus, RotationStatus
@@ -65,7 +65,11 @@ class Screen:
         width = max(2 * _TITLE, min(_WIDTH, size_of(sys.stdout).columns))
         most = 1 if width == _WIDTH else _LONG  # a narrow terminal gets more lines instead of fewer words
         facts = [line for title, text in self._facts() for line in _item(title, text, _TITLE, width, most)]
-        advice = self._next if len(self._next) <= _STEP_MAX else str(run("doctor", to="read the remedy"))
+        advice = (
+            self._next
+            if len(self._next) <= _STEP_MAX
+            else f"to read the remedy, run: {with_own_flags('caserver doctor')}"
+        )
         step = _item(paint("Next:", Colour.STRONG), advice, _LABEL, width, None)
         problems = self._problems(width, _HEIGHT - len(facts) - len(step) - 4)  # the headline, and three empty lines
         parts = ([paint(self._judgement.headline, _COLOURS[self._judgement.word])], problems, facts, step)

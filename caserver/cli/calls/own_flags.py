@@ -33,6 +33,15 @@ def with_own_flags(line: str) -> str:
     return " ".join([start, *_GIVEN.get()]) + dashes + rest
 
 
+def with_own_flags_in(remedy: str, commands: Iterable[str]) -> str:
+    """Return a remedy whose ``commands`` have these flags. Each one stands in backticks, or ends the remedy."""
+    for command in commands:
+        remedy = remedy.replace(f"`{command}`", f"`{with_own_flags(command)}`")
+        if remedy.endswith(command):
+            remedy = remedy.removesuffix(command) + with_own_flags(command)
+    return remedy
+
+
 def flag_words(parsed: Parsed, names: Iterable[str]) -> Iterator[str]:
     """Yield these flags for a shell. Secrets are left out, because the output often ends in a log."""
     for name in names:

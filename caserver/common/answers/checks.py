@@ -33,6 +33,7 @@ class CheckResult(TypedDict):
     Remedy: str
     FailsAt: str | None
     Command: str
+    Commands: list[str]
 
 
 class Checks(TypedDict):

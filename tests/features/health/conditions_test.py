@@ -71,3 +71,16 @@ async def test_a_renewal_that_fails_has_the_remedy_of_its_cause():
         remedies = {each["Code"]: each["Remedy"] for each in (await site.checks("?try"))["Findings"]}
 
     assert remedies["RenewalFails"] == "write a new token"
+
+
+@pytest.mark.parametrize("look", ["status", "doctor"])
+async def test_each_command_of_a_remedy_has_the_flags_by_which_the_user_has_reached_the_servers(look):
+    async with site_of() as site:
+        root = site.fleet.state.active_root.id
+        await site.run(f"roots distrust {root}")
+        flag = f"-http-addr={site.environ['CONSUL_HTTP_ADDR']}"
+
+        _, printed = await site.run(f"{look} {flag}")
+
+    assert f"`caserver roots withdraw -dry-run {root} {flag}`" in printed
+    assert f"caserver roots withdraw {root} {flag}\n" in printed

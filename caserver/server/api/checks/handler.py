@@ -35,7 +35,8 @@ class CheckResult(Document, frozen=True):
     result: str
     remedy: str
     fails_at: Annotated[datetime | None, Meta(description="When the problem makes something fail; it may be past.")]
-    command: Annotated[str, Meta(description="The command in the result, if it is the whole repair. Otherwise empty.")]
+    command: Annotated[str, Meta(description="The command that completes the repair. Otherwise empty.")]
+    commands: Annotated[tuple[str, ...], Meta(description="All commands in the remedy that call the servers.")]
 
 
 class UncheckedPart(Document, frozen=True):
@@ -124,6 +125,7 @@ def _results(checks: Iterable[Check]) -> tuple[CheckResult, ...]:
             check.remedy,
             check.fails_at,
             check.command,
+            check.commands,
         )
         for check in checks
     )
