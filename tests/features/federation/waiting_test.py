@@ -74,13 +74,13 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
 
 
 @pytest.mark.slow
-async def test_a_released_spelling_prints_no_further_line_for_the_file_of_a_partner(us):
+async def test_a_wait_asks_once_for_the_file_of_a_partner(us):
     await add_file_partner(us)
     await us.agent("web-1")
 
     await us.revoke({"service": "web"})
 
-    assert [each for each in us.told if "it has our bundle as a file" in each] == []
+    assert "".join(us.told).count("it has our bundle as a file") == 1
 
 
 async def test_a_partner_that_does_not_trust_us_is_not_named(net, us):

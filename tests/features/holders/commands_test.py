@@ -131,7 +131,7 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
     result = fleet.told[-1]
     assert is_done(report, skips_away=skips_away) == (title != "is behind")
     assert (f"Holder that {title}" in result, result.count(" host off-1"), result.count(VANISHED)) == (True, 1, 1)
-    assert result.endswith("caserver holders -wait -skip-away") == (title == "is behind")
+    assert ("caserver holders -wait -skip-away\n" in result) == (title == "is behind")
     assert "Finished" in await run("holders -wait -skip-away")
 
 

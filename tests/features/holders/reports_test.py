@@ -497,7 +497,7 @@ async def test_a_rotation_is_followed_in_the_same_way(fleet, obstacle):
 
     assert (is_done(report), named(report, "Holders")) == (not obstacle, [("host web-1", obstacle)] * bool(obstacle))
     assert ("status -watch" in fleet.told[-1]) == bool(obstacle)
-    assert ("CommandFailed: its command" in fleet.told[-1], "1 confirmed" in fleet.told[-1]) == (
+    assert ("".join(fleet.told).count(": its command"), "1 confirmed" in fleet.told[-1]) == (
         bool(obstacle),
         not obstacle,
     )

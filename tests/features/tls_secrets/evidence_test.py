@@ -50,7 +50,7 @@ def test_a_revocation_waits_for_the_slowest_pod_and_its_delay_is_no_fault():
         assert 200 < seconds < 300
         assert (result["Verified"], result["Unverified"]["Total"]) == (1, 0)
         assert sum(alarms) < 4
-        assert "Revoked: service web. Services refuse the stolen leaves.\n" in world.told[-1]
+        assert world.told[-1].endswith("Revoked: service web. Services refuse the stolen leaves.")
         assert "Waiting for web on secret shop/web-tls: kubelets and programs get time" in "".join(world.told)
         # Its creation, the new root, the new leaf, the shorter chain, and the withdrawal.
         assert world.api.writes[key_of(WEB)] <= 5

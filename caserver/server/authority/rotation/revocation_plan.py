@@ -28,6 +28,7 @@ from caserver.server.state.machine.name_bars import ways_back
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
+from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
@@ -366,7 +367,7 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
 
 def _unknown_keys(state: CAState, service: str) -> list[Note]:
     """Warn if the servers cannot refuse a copied key. They know keys only by the serial numbers that they have chosen."""
-    at_provider = {root.id for root in state.roots if not root.custody.signs_here}
+    at_provider = {root.id for root in state.roots if root.custody.leaf_key is Keeper.PROVIDER}
     hours = state.ledger.hours.values()
     if any(batch.root_id in at_provider and service in batch.services for h in hours for batch in h.batches.values()):
         cause = "Vault has signed its leaves"
