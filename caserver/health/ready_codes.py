@@ -9,6 +9,7 @@ from caserver.remedies import Remedy, outside, run, runbook, wait
 
 GRACE = 30.0  # seconds; a restart of a server, or a failover of Vault, is over sooner
 ELECTION_GRACE = 10.0  # seconds; after them, a server without a leader is also not ready
+BACKUP_RETRY_MAX = 60.0  # seconds between two attempts to write a backup, unless the interval is shorter
 WARNING = Severity.WARNING
 SIGNING_ALERT = "SigningAtRisk"
 
@@ -180,7 +181,9 @@ READY_CODES = {
     ),
     "BackupOverdue": Code(
         "An [automatic backup](snapshots.md#automatic-backups) is due, but it fails or hangs.",
-        outside("on {server}, make room for the backups, or correct snapshot.dir; the server tries again by itself"),
+        outside("on {server}, make room for the backups, or correct snapshot.dir").then(
+            wait(BACKUP_RETRY_MAX + 1, until="that server has tried again")
+        ),
         alert="BackupOverdue",
         names_server=True,
     ),

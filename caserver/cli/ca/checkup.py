@@ -28,6 +28,7 @@ from caserver.health.facts import Facts, Gap
 from caserver.health.holders import level_of
 from caserver.health.judgement import Judgement, judge
 from caserver.pki.checks import Check, Severity, check_clock
+from caserver.remedies import outside, runbook
 
 if TYPE_CHECKING:
     from caserver.common.answers.checks import CheckResult
@@ -158,7 +159,8 @@ def _check_of(result: CheckResult) -> Check:
 
 
 def _refusal(failure: CommandFailed) -> Check:
-    remedy = "try again, with a token that has operator:read in -token-file"
+    remedy = outside("try again, with a token that has operator:read in -token-file")
     if is_unknown_token(failure.__cause__):
-        remedy += "; if the token is right, the servers may have started empty: caserver help restore"
-    return Check("CA", str(failure), remedy)
+        restore = runbook("restore", to="bring the data back")
+        remedy = remedy.otherwise(restore, "only if the token is right and the servers have started empty")
+    return Check("CA", str(failure), str(remedy))

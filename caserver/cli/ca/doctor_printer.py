@@ -86,4 +86,4 @@ def _when(check: Check, now: datetime) -> str:
 
 def one_line(text: str) -> str:
     """Replace control characters: terminals obey them, and a foreign certificate may contain some."""
-    return "".join(each if each.isprintable() else "?" for each in text.replace("\n", "; "))
+    return "".join(each if each.isprintable() else "?" for each in text.replace(":\n", ": ").replace("\n", "; "))

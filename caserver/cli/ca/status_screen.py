@@ -187,7 +187,7 @@ def _item(title: str, text: str, indent: int, width: int, most: int | None) -> l
     A command stays in one line, so that it can be copied. Without a limit, that line may be longer than ``width``.
     """
     room = width - indent if most else inf
-    text = printable(text.replace(".\n", ". ").replace("\n", "; "))
+    text = printable(text.replace(".\n", ". ").replace(":\n", ": ").replace("\n", "; "))
     text = _COMMAND.sub(lambda found: found[0].replace(" ", "\0") if len(found[0]) < room else found[0], text)
     wrapped = textwrap.wrap(
         text, width - indent, max_lines=most, placeholder=" ...", break_on_hyphens=False, break_long_words=bool(most)

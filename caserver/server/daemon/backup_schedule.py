@@ -20,6 +20,7 @@ from caserver.common.environment import Clock, Workers
 from caserver.common.text.times import format_time
 from caserver.errors import CaserverError
 from caserver.health.faults import Fault
+from caserver.health.ready_codes import BACKUP_RETRY_MAX
 from caserver.server.acl.permissions import Caller
 from caserver.server.audit.trail import Trail
 from caserver.server.config.snapshot_settings import SnapshotSettings
@@ -34,7 +35,6 @@ from caserver.server.state.views.decisions import access_sum, decisions
 T = TypeVar("T")
 
 CHECK = 0.5  # seconds between two checks whether a backup is due
-RETRY_MAX = 60.0  # seconds between two attempts, unless the interval is shorter
 HANGS_AFTER = (10.0, 120.0)  # seconds; a step may take one interval, within these bounds
 INTERIM_EVERY = 60.0  # seconds between two interim backups, on average
 INTERIM_BURST = 5  # further interim backups without a pause
@@ -66,7 +66,7 @@ class BackupSchedule:
         self._trail = trail
         self._settings = SnapshotSettings()
         self._moved = asyncio.Event()
-        self._retry = RetryTimer(clock, CHECK, RETRY_MAX)
+        self._retry = RetryTimer(clock, CHECK, BACKUP_RETRY_MAX)
         self._files: BackupFiles | None = None
         self._inherited = set[Path]()  # files of the cluster that this one began from
         self._last: Backup | None = None
@@ -82,7 +82,7 @@ class BackupSchedule:
         if settings.dir != self._settings.dir:
             self._moved.set()
         self._settings = settings
-        self._retry = RetryTimer(self._clock, CHECK, min(RETRY_MAX, settings.interval))
+        self._retry = RetryTimer(self._clock, CHECK, min(BACKUP_RETRY_MAX, settings.interval))
 
     def age(self) -> float | None:
         """Return the seconds since the last good backup; None if none is known."""
