@@ -126,7 +126,7 @@ async def test_a_leaf_that_was_fetched_by_hand(place, stolen):
 
 @pytest.mark.slow
 async def test_a_job_that_runs_once(place, stolen):
-    job = await place.fleet.checked("job", "shop", is_transient=True)
+    job = await place.fleet.checked("job", "shop")
     job.is_running = False
     await job.report(is_last=True)
     await place.wait(QUIET)
@@ -137,7 +137,7 @@ async def test_a_job_that_runs_once(place, stolen):
         await job.report(is_last=True)
 
     def start_agent():
-        job.is_transient, job.is_running = False, True
+        job.is_running = True
 
     again = Hand(r"run it again|repeat the command that got", run_job)
 
@@ -159,6 +159,31 @@ async def test_all_faults_at_once_and_a_new_leader(place, stolen):
     await Operator(place, *hands_at(place.callers[0], *broken)).repair()
 
     require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_revocation_after_all_servers_were_killed(place, stolen):
+    web, _ = place.callers
+    web.obstacle = Obstacle.COMMAND_FAILED
+    await begin(place)
+    place.fleet.restart_servers()
+
+    await Operator(place, *hands_at(web)).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stolen_part", ["-service=api", "-all"])
+async def test_a_stolen_key_and_a_failing_host(place, stolen_part):
+    web, api = place.callers
+    web.obstacle, leaf = Obstacle.WRITE_FAILED, api.leaf
+    operator = Operator(place, *hands_at(web))
+
+    await operator.achieve(f"caserver revoke {stolen_part}")
+    await operator.repair()
+
+    require_refusals(place, leaf)
 
 
 async def test_a_revocation_on_hold(place, stolen):

@@ -13,6 +13,7 @@ from caserver.server.config.snapshot_settings import SnapshotSettings
 from caserver.server.daemon.sealed_secret import SealedSecret
 from caserver.server.daemon.supervision import Supervisor
 from tests.features.advice.hands import hands_at
+from tests.testkit.api.acl_world import UNKNOWN, get
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.key_service import DOWN, KeyService
 from tests.testkit.doubles.scripted import scripted_server
@@ -44,12 +45,39 @@ async def test_a_host_that_fails_during_a_rotation(place, obstacle, look):
 
 
 @pytest.mark.slow
-async def test_a_backup_directory_that_cannot_be_written(place, tmp_path):
+async def test_the_wait_for_a_rotation_names_the_repair(place):
+    web, _ = place.callers
+    web.obstacle = Obstacle.SECRET_REJECTED
+    await place.run("caserver rotate")
+
+    await Operator(place, *hands_at(web)).achieve("caserver holders -wait")
+
+
+async def test_servers_that_have_started_empty_do_not_know_the_token(place):
+    place.token = UNKNOWN
+    operator = Operator(place, facts=["token is right"], runbooks={"restore": None})
+
+    await operator.repair()
+
+    assert operator.runbook == "restore"
+
+
+async def test_a_thief_has_turned_the_acls_off(place):
+    await place.run("caserver acl disable")
+
+    await Operator(place, wrong("correct the acl block"), facts=["the file is right"]).repair()
+
+    assert (await get(place.world, "/v1/agent/connect/ca/leaf/web", token="")).status == 403
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("age", [300, 330])  # the pauses between the attempts have grown
+async def test_a_backup_directory_that_cannot_be_written(place, tmp_path, age):
     directory = tmp_path / "backups"
     place.world.hop.servers["n2"].backup_schedule.configure(SnapshotSettings(directory))
     directory.touch()
     await place.start("backups", "n2")
-    await place.wait(300)  # the pauses between the attempts have grown
+    await place.wait(age)
 
     def repair_directory(advice):
         assert str(directory) in advice

@@ -6,7 +6,7 @@ import re
 import pytest
 import pytest_asyncio
 
-from tests.testkit.doubles.balancer import NO_SERVER
+from tests.testkit.doubles.balancer import HANG_UP, NO_SERVER
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 from tests.testkit.operator.with_vault import with_vault
 from tests.testkit.programs.openbao import HTTP_SEALED, in_memory
@@ -51,8 +51,9 @@ async def test_a_sealed_vault(vault, look):
     await repair(vault, Hand(r"\bunseal", vault.server.unseal), look=look)
 
 
-async def test_a_balancer_without_a_server_is_no_sealed_vault(vault):
-    vault.balancer.own_answer = lambda _: NO_SERVER
+@pytest.mark.parametrize("answer", [NO_SERVER, HANG_UP], ids=["HTTP", "TCP"])
+async def test_a_balancer_without_a_server_is_no_sealed_vault(vault, answer):
+    vault.balancer.own_answer = lambda _: answer
 
     await repair(vault, Hand(STARTS_VAULT, vault.balancer.forward_all), wrong(r"\bunseal"), untrue=["is sealed"])
 
@@ -88,7 +89,7 @@ async def test_a_deleted_role(vault):
     await repair(vault, facts=["role .* (changed|deleted)"])
 
 
-async def test_a_deleted_issuer_is_replaced_within_the_promised_wait(vault):
+async def test_a_deleted_issuer_needs_no_operator(vault):
     for issuer in vault.server.issuers(vault.intermediate):
         vault.server.ask("DELETE", f"{vault.intermediate}/issuer/{issuer}")
     await vault.place.type(["doctor", "-wait=0s"])
@@ -141,7 +142,7 @@ async def test_a_passing_fault_during_the_cross_signing_is_not_forced(vault, ans
         return answers.pop() if answers and re.search(rf"/{vault.root}/issuer/.*/sign-", path) else None
 
     vault.balancer.own_answer = fail_once
-    operator = Operator(vault.place, Hand(STARTS_VAULT, vault.balancer.forward_all), wrong(FORCED))
+    operator = Operator(vault.place, Hand(f"{STARTS_VAULT}|log of Vault", vault.balancer.forward_all), wrong(FORCED))
 
     await operator.achieve(f"caserver config set RootPKIPath={vault.next_root}")
     await operator.repair()
@@ -160,6 +161,19 @@ async def test_a_leader_that_changes_during_a_rotation(vault):
     await vault.place.type(["config", "set", f"RootPKIPath={vault.next_root}"])
 
     await Operator(vault.place).repair()
+
+    assert vault.place.world.log.leadership.term == 2
+    assert (await vault.place.callers[0].renew()).status == 200
+
+
+async def test_a_cleanup_that_has_failed_many_times(vault):
+    await vault.place.run("caserver config set Provider=consul")
+    vault.balancer.own_answer = lambda _: NO_SERVER
+    await vault.place.clock.advance(1500)
+
+    await repair(vault, Hand(f"{STARTS_VAULT}|repair the former provider", vault.balancer.forward_all))
+
+    assert not vault.server.issuers(vault.intermediate)
 
 
 async def test_an_address_that_was_copied_from_a_browser(vault, tmp_path):

@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 Answer = tuple[int, dict[str, str], bytes]  # status, headers and body
+HANG_UP: Answer = 0, {}, b""  # as a balancer of TCP does
 NO_SERVER: Answer = (
     503,
     {"Content-Type": "text/html"},
@@ -36,6 +37,8 @@ class _Forward(BaseHTTPRequestHandler):
     def _answer(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         status, headers, answer = self.server.own_answer(self.path) or self._forwarded(body)
+        if not status:
+            return
         self.send_response(status)
         for name, value in (headers | {"Content-Length": str(len(answer))}).items():
             self.send_header(name, value)

@@ -109,13 +109,14 @@ def of_failure(printed: str, is_instruction: Callable[[str], bool]) -> Advice:
     for before, clause, rest in _clauses(re.sub(r"(run|follow):\n +", r"\1: ", printed)):
         step = _step(clause)
         if step.command or step.seconds or step.repeats or is_instruction(clause):
-            return Advice(before, "; ".join([clause, *rest]))
+            first = before[-1:] if clause.startswith("then ") else []  # nobody may skip a step
+            return Advice("; ".join(before), "; ".join([*first, clause, *rest]))
     return Advice(printed, "")
 
 
-def _clauses(text: str) -> Iterator[tuple[str, str, list[str]]]:
+def _clauses(text: str) -> Iterator[tuple[list[str], str, list[str]]]:
     """Yield each clause, between the earlier and the later ones of its sentence."""
     for sentence in _SENTENCE_END.split(text):
         clauses = _CLAUSE_END.split(" ".join(sentence.split()))
         for number, clause in enumerate(clauses):
-            yield "; ".join(clauses[:number]), clause, clauses[number + 1 :]
+            yield clauses[:number], clause, clauses[number + 1 :]

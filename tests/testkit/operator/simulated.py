@@ -33,6 +33,7 @@ class Simulated:
         self.fleet = fleet
         self.world = fleet.world
         self.clock = fleet.world.clock
+        self.token = MASTER
         self.callers: list[Agent] = []
         self._stack = stack
         self._verdicts: dict[tuple[tuple[str, ...], str], bool] = {}
@@ -58,7 +59,7 @@ class Simulated:
 
     async def type(self, words: list[str]) -> Printed:
         loop = asyncio.get_running_loop()
-        environ = {"CONSUL_HTTP_ADDR": "{}:{}".format(*self.world.server.addresses[0]), "CONSUL_HTTP_TOKEN": MASTER}
+        environ = {"CONSUL_HTTP_ADDR": "{}:{}".format(*self.world.server.addresses[0]), "CONSUL_HTTP_TOKEN": self.token}
 
         def sleep(seconds: float) -> None:
             asyncio.run_coroutine_threadsafe(self._pause(seconds), loop).result()

@@ -17,6 +17,7 @@ from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.server.node.archive import read_meta
 from tests.testkit.builders.forgery import Forgery, forge
 from tests.testkit.manual import DOCS, page
+from tests.testkit.operator.reading import of_status
 from tests.testkit.processes.bad_disk import fill_for_good
 from tests.testkit.processes.cluster import Node
 from tests.testkit.processes.installed import Terminal, commands_of
@@ -93,6 +94,7 @@ def majority_lost(site: Site) -> None:
     servers.lose(*lost)
     link = site.alerted("CaserverNoLeader")
     site.alerted("CaserverServerDown", instance=servers.https(lost[0]))
+    site.wait_for("the advice", lambda: _is_advised(link, servers.on(survivor).run("caserver status", fails=None)))
     stop, export, import_, start = _steps(site, link)
 
     servers.on(survivor).type(*stop, *export)
@@ -272,6 +274,12 @@ def _steps(site: Site, runbook: str) -> list[list[str]]:
     return site.blocks(f"{runbook}#steps")
 
 
+def _is_advised(runbook: str, status: str) -> bool:
+    """Return whether the next step of ``status`` names the runbook that the alert links to."""
+    commands = [step.command for way in of_status(status).ways for step in way.steps]
+    return f"caserver help {Path(runbook.partition('#')[0]).stem}" in commands
+
+
 def _follow(link: str, target: str) -> str:
     """Follow a link from the page of ``link`` to ``target``."""
     source = DOCS / link.partition("#")[0]
@@ -304,9 +312,12 @@ def _wait_for_active_root(site: Site, node: Node, *, within: float) -> None:
 
 
 def _restart_hanging(site: Site, node: Node, other: Node) -> None:
-    look, restart = _steps(site, site.alerted("CaserverServerDown", instance=site.servers.https(node)))
+    link = site.alerted("CaserverServerDown", instance=site.servers.https(node))
+    look, restart = _steps(site, link)
     site.alerted("CaserverDegraded", code="ServerUnreachable")
     failure = 'caserver_findings{code="ServerUnreachable", severity="failure"}'
     site.wait_for("the end of the grace, which a real alert outlasts", lambda: site.prometheus.query(failure))
-    assert re.search(f"FAIL +servers: {node.name} ", site.servers.on(other).type(*look, fails=True, varying=_DOWN))
+    status = site.servers.on(other).type(*look, fails=True, varying=_DOWN)
+    assert re.search(f"FAIL +servers: {node.name} ", status), status
+    assert _is_advised(link, status), status
     site.servers.on(node).type(*restart)
