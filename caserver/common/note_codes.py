@@ -20,6 +20,13 @@ class NoteCode(StrEnum):
 
     OTHER = "Other"  # from a server of another release
 
+    # Only earlier releases send these. They applied to every cluster, so the guides say it now.
+    ROOTS_READ_AT_START = "RootsReadAtStart"
+    THIEF_MAY_HAVE_CREDENTIALS = "ThiefMayHaveCredentials"
+    HOLDERS_NEED_NEW_TOKEN = "HoldersNeedNewToken", "accessor_id"
+    RESTART_FOR_ROOTS = "RestartForRoots"
+    REJECTION_WITHOUT_RESTART = "RejectionWithoutRestart"
+
     # A revocation: what was stolen, and the steps.
     STOLEN = "Stolen", "kind id name"
     DELETE_STOLEN = "DeleteStolen", "kind id name"
@@ -42,7 +49,6 @@ class NoteCode(StrEnum):
     REVOCATION_CONTINUED = "RevocationContinued"
     CONNECTIONS_STAY_OPEN = "ConnectionsStayOpen"
     HOLDERS_UNSEEN = "HoldersUnseen"
-    ROOTS_READ_AT_START = "RootsReadAtStart"
     ACLS_ALLOW_THIEF = "ACLsAllowThief"
     STOLEN_LEAVES_STAY_VALID = "StolenLeavesStayValid", "until"
     STOLEN_JWTS_STAY_VALID = "StolenJWTsStayValid", "seconds"
@@ -51,10 +57,8 @@ class NoteCode(StrEnum):
     HOLDERS_UNVERIFIED = "HoldersUnverified", "reason holders"
     HOLDERS_CUT_OFF_BEFORE = "HoldersCutOffBefore", "holders"
     JOIN_TOKEN_STAYS = "JoinTokenStays", "id"
-    THIEF_MAY_HAVE_CREDENTIALS = "ThiefMayHaveCredentials"
     OWN_CSR_NEEDS_NEW_KEY = "OwnCSRNeedsNewKey"
     FORMER_HOST_KEY_WORKS = "FormerHostKeyWorks", "host"
-    HOLDERS_NEED_NEW_TOKEN = "HoldersNeedNewToken", "accessor_id"
     STOLEN_TOKEN_COULD_MANAGE = "StolenTokenCouldManage", "accessor_id"
     HOST_NAMES_END = "HostNamesEnd", "flags"
     JOIN_TOKEN_ENDS = "JoinTokenEnds", "id"
@@ -86,8 +90,6 @@ class NoteCode(StrEnum):
     LEAVES_END = "LeavesEnd", "names count"
 
     # The steps and effects of a change of the CA.
-    RESTART_FOR_ROOTS = "RestartForRoots"
-    REJECTION_WITHOUT_RESTART = "RejectionWithoutRestart"
     PROVE_CHAINS = "ProveChains"
     PROVE_NEW_CHAIN = "ProveNewChain"
     SETTINGS_CHANGE = "SettingsChange", "settings"

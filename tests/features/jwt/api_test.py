@@ -216,7 +216,7 @@ async def test_revoking_all_replaces_the_keys_and_no_restore_brings_one_back(net
 
     report = await us.revoke({"all": "true"})
     fresh = await published(us)
-    assert (report["RootIDs"], "Replace the keys of JWT-SVIDs" in us.told[0]) == ([], True)
+    assert (report["RootIDs"], "Replaced the keys of JWT-SVIDs" in us.told[0]) == ([], True)
     assert key_of(await token(us)) in fresh - stolen
     assert fresh.isdisjoint(stolen)
 

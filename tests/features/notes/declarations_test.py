@@ -9,11 +9,18 @@ import pytest
 
 import caserver
 from caserver.common.note_codes import NoteCode
-from caserver.common.notes import LISTED_MAX, Note, distinct
+from caserver.common.notes import LISTED_MAX, OPEN_CONNECTIONS, Note, distinct
 from caserver.server.api.routes.openapi import document
 from caserver.server.api.routes.table import ROUTES
 
 PACKAGE = Path(caserver.__file__).parent
+OF_EARLIER_RELEASES = (
+    "ROOTS_READ_AT_START",
+    "THIEF_MAY_HAVE_CREDENTIALS",
+    "HOLDERS_NEED_NEW_TOKEN",
+    "RESTART_FOR_ROOTS",
+    "REJECTION_WITHOUT_RESTART",
+)
 
 
 @cache
@@ -38,7 +45,7 @@ def test_each_code_is_used_and_only_other_releases_cause_other():
     attributes = (node for node in nodes() if isinstance(node, ast.Attribute))
     used = {node.attr for node in attributes if isinstance(node.value, ast.Name) and node.value.id == "NoteCode"}
 
-    assert used == {code.name for code in NoteCode} - {"OTHER"}
+    assert used | {OPEN_CONNECTIONS.code.name} == {code.name for code in NoteCode} - {"OTHER", *OF_EARLIER_RELEASES}
 
 
 def test_the_openapi_document_has_the_codes_beside_all_steps_warnings_and_effects():
