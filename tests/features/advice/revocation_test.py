@@ -4,8 +4,11 @@ import pytest
 import pytest_asyncio
 
 from caserver.pki.effect_report import Obstacle
+from caserver.pki.host_proof import make_proof
 from tests.features.advice.hands import REPAIRS, STARTS_AGENT, hands_at, steal
+from tests.testkit.api import machines
 from tests.testkit.api.led_fleet import QUIET
+from tests.testkit.api.revoking import new_key, read
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator
 
 REVOKE = "caserver revoke -host=thief"
@@ -99,6 +102,23 @@ async def test_a_host_that_is_gone_for_good(place, stolen):
     await begin(place)
 
     await Operator(place, Hand(STARTS_AGENT, lambda: None), facts=[GONE]).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_ephemeral_machines_that_have_vanished(place, stolen):
+    world, fleet = place.world, place.fleet
+    await machines.set_up(world)
+    for name in ("vm-1", "vm-2"):
+        proof = make_proof(new_key(), int(world.clock.now().timestamp()), {"ephemeral": "yes"})
+        body = {"Proof": proof, "AuthMethod": "cloud", "BearerToken": machines.jwt_of(world, name)}
+        token = read(await machines.post(world, machines.JOIN, body))["SecretID"]
+        (await fleet.reporting(await fleet.holder("web", token, ""))).is_running = False
+    await place.wait(QUIET)
+    await begin(place)
+
+    await Operator(place, facts=[GONE]).repair()
 
     require_refusals(place, stolen)
 
@@ -203,7 +223,18 @@ async def test_a_revocation_after_a_restore(place, stolen):
     await place.run("caserver restore backup.snap")
     await begin(place)
 
-    await Operator(place, runbooks={"restore": None}).repair()
+    await Operator(place).repair()
+
+    require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+async def test_a_backup_from_before_the_revocation_is_restored(place, stolen):
+    await place.run("caserver backup backup.snap")
+    await place.run(REVOKE)
+    await place.run("caserver restore backup.snap")
+
+    await Operator(place).repair()
 
     require_refusals(place, stolen)
 
