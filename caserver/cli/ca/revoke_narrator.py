@@ -1,4 +1,4 @@
-"""What ``revoke`` prints while it runs: steps, blockers and the pods to restart, each once. It keeps the warnings for the end."""
+"""What ``revoke`` prints while it runs: steps, warnings, blockers and the pods to restart, each once."""
 
 from __future__ import annotations
 
@@ -39,15 +39,24 @@ class Narrator:
         self._is_repetition = False
 
     def note(self, report: RevocationStatus, *, is_first: bool = False) -> None:
-        """Print the new steps of an answer, and the blockers of the first one."""
+        """Print the new steps and warnings of an answer, and the blockers of the first one."""
         self.steps(notes_of(report["Steps"], report.get("StepCodes")))
         self._is_repetition |= bool(report.get("IsRepetition"))
         if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
             self.waits.forget_holders()
         self._is_withdrawn = is_withdrawn(report)
+        self._warnings += [note for note in warnings_of(report) if note not in self._warnings]
+        if report["RootIDs"]:
+            # They may name a further way in for the thief. No later answer repeats that, and the wait may be long or be killed.
+            for line in self._untold(
+                note for note in self._warnings if note.code is not NoteCode.CONNECTIONS_STAY_OPEN
+            ):
+                self.tell(line)
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
-        self._warnings += [note for note in warnings_of(report) if note not in self._warnings]
+
+    def _untold(self, warnings: Iterable[Note]) -> list[str]:
+        return self.waits.told.news(warning_line(Note(note.code, printable(note))) for note in warnings)
 
     def result(self, report: RevocationStatus) -> RevocationStatus:
         """Return the last answer with the facts that only earlier answers had."""
@@ -57,12 +66,12 @@ class Narrator:
 
     @contextmanager
     def on_failure(self, last_words: Callable[[], str]) -> Iterator[None]:
-        """Print the warnings if the command ends without a result, and ``last_words`` after an interruption."""
+        """Print the remaining warnings if the command ends without a result, and ``last_words`` after an interruption."""
         try:
             yield
         except (KeyboardInterrupt, CommandFailed, OSError) as exc:  # OSError: the output cannot be written
-            for note in self._warnings:
-                complain(warning_line(Note(note.code, printable(note))))
+            for line in self._untold(self._warnings):
+                complain(line)
             if not isinstance(exc, CommandFailed):
                 complain(f"\n{last_words()}")
             raise

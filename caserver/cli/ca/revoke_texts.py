@@ -71,15 +71,16 @@ class RevocationPrinter:
         return f"Nothing is left to do for {self._stolen(report)}."
 
     def result(self, report: RevocationStatus, retry: Retry, told: Told | None = None) -> str:
-        """Return the holders and the advice that were not ``told`` yet, then the warnings, then the result."""
-        warnings = list(map(warning_line, warnings_of(report)))
+        """Return the holders, the advice and the warnings that were not ``told`` yet, and then the result."""
+        told = told or Told()
+        warnings = told.news(map(warning_line, warnings_of(report)))
         if (unverified := _unverified(report)) and not report["RootIDs"]:
             warnings.append(warning(_RESTART.format(counted(unverified, "holder"))))
         end = self.holders.counts(report, Progress.of_revocation(report).skipped)
         if report.get("IsRepetition") and not report["RootIDs"]:
             end.append(_REPEATED)
         end.append(paint(self._headline(report), _colour(report)))
-        paragraphs = [*self._details(report, retry, told or Told()), "\n".join(warnings), "\n".join(end)]
+        paragraphs = [*self._details(report, retry, told), "\n".join(warnings), "\n".join(end)]
         return "\n" + "\n\n".join(filter(None, paragraphs))
 
     def hold(self, report: RevocationStatus, retry: Retry) -> str:

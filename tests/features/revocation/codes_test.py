@@ -76,6 +76,13 @@ def test_the_result_has_the_warnings_of_all_answers_with_their_codes():
     assert report["WarningCodes"] == first["WarningCodes"] + last["WarningCodes"]
 
 
+def test_a_warning_that_only_the_first_answer_has_is_printed_before_the_wait():
+    codes = [coded("JoinTokenStays", id="7"), coded("ConnectionsStayOpen")]
+    first = OPEN | {"Warnings": ["the join token stays", "connections stay"], "WarningCodes": codes}
+
+    assert Watched(first, OPEN, DONE).text.startswith("Warning: the join token stays\nRemoved")
+
+
 def test_a_removal_is_printed_once():
     removed = DONE | {"Steps": ["nonsense"], "StepCodes": [coded("RemoveRoot", root="aa")]}
 

@@ -306,7 +306,7 @@ def test_an_interruption_loses_no_warning(server, capsys):
 
     assert revoke(server, "-host=web-1", "-settle=0s") == 1
 
-    shown = capsys.readouterr().err
+    shown = "".join(capsys.readouterr())
     assert (shown.count("Warning: mind"), "\x1b" in shown) == (1, False)
 
 
