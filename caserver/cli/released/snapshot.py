@@ -23,5 +23,5 @@ def _saved_text(saved: Saved) -> str:
 
 COMMANDS = (
     replace(BACKUP, run=_save),
-    replace(RESTORE, run=partial(restore, success="Restored snapshot")),
+    replace(RESTORE, run=partial(restore, success="Restored snapshot", is_first=True)),
 )

@@ -113,18 +113,22 @@ def _is_same_kind(former: bytes, new: Meta) -> bool:
     return is_snapshot and bool(meta.get("Seal")) == bool(new.seal)
 
 
-def restore(parsed: Parsed, environ: Mapping[str, str], *, success: str) -> None:
-    """Restore a backup, and print its effects below the line ``success``. A dry run prints only the plan."""
+def restore(parsed: Parsed, environ: Mapping[str, str], *, success: str, is_first: bool = False) -> None:
+    """Restore a backup, and print its effects and the line ``success``, which may be the first. A dry run prints the plan."""
     dry_run = parsed.switch("dry-run")
     report = _send_backup(parsed, environ, named_file(parsed))
-    lines = ["Nothing has changed yet. The plan:" if dry_run else success]
+    lines = []
     if report and report.get("Changes"):
-        lines.append(table([_COLUMNS, *([change[name] for name in _COLUMNS] for change in report["Changes"])]))
+        lines.append(table([_COLUMNS, *([change[name] for name in _COLUMNS] for change in report["Changes"])]).rstrip())
     elif report and dry_run:
         lines.append("No root, token, policy or host returns or vanishes.")
     if report:
         for sentence in report.get("Warnings", ()):
             complain(f"Warning: {sentence}")
+    if is_first:
+        lines.insert(0, "Nothing has changed yet. The plan:" if dry_run else success)
+    else:
+        lines.append("Nothing has changed yet." if dry_run else success)
     show_data(parsed, {"DryRun": dry_run, **(report or {})}, lambda _: "\n".join(lines))
 
 
