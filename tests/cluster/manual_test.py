@@ -113,7 +113,7 @@ def test_the_manual_leads_below_a_root_of_openssl(tmp_path: Path, digest: str) -
 
     assert "every other CA below the root CN=Company" in printed
     assert printed.count("RSA-PSS signature that Go cannot check") == 1
-    assert re.search(r"Intermediate +364d.* left\nCSR +waits", printed)
+    assert re.search(r"Intermediate +(364d|1y 0d).* left\nCSR +waits", printed)  # a whole year in its first second
     assert re.search(r"WARN +chains", printed)
     assert "The root stays; its intermediate is renewed" in printed
     assert re.search(r"you +Intermediate below root .+ roots csr", printed)
