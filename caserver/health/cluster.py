@@ -198,6 +198,8 @@ def check_production(
 
     The ``conditions`` add the other servers. For each lack, only the first server is named.
     """
+    if settings.get("DevMode"):
+        return [Check("production", "not checked, because a development server keeps everything in memory")]
     name = settings.get("NodeName", "this server")
     found = []
     if settings.get("ACLsEnabled") is False:

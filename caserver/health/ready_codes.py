@@ -150,19 +150,17 @@ READY_CODES = {
     ),
     "IntermediateExpiring": Code(
         "The leader has failed to renew the intermediate certificate.",
-        REPAIR_PROVIDER,
+        outside("repair the provider, or the access of {server} to it"),
         grace=GRACE,
     ),
     "RotationFailed": Code(
         "An automatic rotation of the root (`AutoRotate`) has failed.",
-        outside("repair the cause; the leader tries again by itself").otherwise(
-            run("rotate -dry-run", to="see the fault")
-        ),
+        outside("repair the provider, or correct the setting that stops the rotation"),
     ),
     "CleanupOwed": Code(
         "The leader has failed to remove caserver's keys or issuers from a former provider. See "
         "[cleanups](health.md#cleanups).",
-        outside("repair the former provider; the leader tries the cleanup again by itself"),
+        outside("repair the former provider"),
         grace=GRACE,
     ),
     "ACLModeDiffers": Code(

@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
+from caserver.health.codes import usual_remedy
 from caserver.health.faults import Fault
-from caserver.remedies import outside, run, wait
+from caserver.remedies import run, wait
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
@@ -45,8 +46,16 @@ ASK_AGAIN = 5.0  # seconds, while a key waits for the backups
 _INHERITED = (
     "it is older than a restore, so this cluster never removes it: the cluster that saved the backup may still need it"
 )
+_ATTEMPT = 5.0  # seconds that an attempt may take after a repair
 
 _log = structlog.get_logger("caserver.authority.cleanups")
+
+
+def retried(fault: Fault, timer: RetryTimer) -> Fault:
+    """Return the fault of a step that the leader repeats, with its age. A repair shows only at the next attempt."""
+    repair = fault.remedy or usual_remedy(fault.code, "the leader")
+    again = wait(timer.remaining + _ATTEMPT, until="the leader has tried again")
+    return fault._replace(remedy=repair.then(again), lasted=timer.lasted)
 
 
 class Cleanups:
@@ -227,13 +236,10 @@ class Cleanups:
 
     def _fault(self, cleanup: PendingCleanup) -> Fault:
         timer = self._backoffs[cleanup.id]
-        fault = Fault.of("CleanupOwed", timer.cause, f"cleanup {cleanup.id} failed and will be retried")
-        repair = (fault.remedy or outside("repair the former provider")).then(
-            wait(timer.remaining + 1, until="the leader has tried the cleanup again")
-        )
+        fault = retried(Fault.of("CleanupOwed", timer.cause, f"cleanup {cleanup.id} failed and will be retried"), timer)
         abandon = run("cleanups forget", cleanup.id, to="leave its keys there")
-        remedy = repair.otherwise(abandon, "only if that provider is lost for good")
-        return fault._replace(remedy=remedy, subject=cleanup.id, lasted=timer.lasted)
+        remedy = fault.remedy and fault.remedy.otherwise(abandon, "only if that provider is lost for good")
+        return fault._replace(remedy=remedy, subject=cleanup.id)
 
     def _error(self, cleanup: PendingCleanup) -> str:
         backoff = self._backoffs.get(cleanup.id)

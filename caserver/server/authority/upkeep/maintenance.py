@@ -25,7 +25,7 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.rotation.rotation import Rotation
-from caserver.server.authority.upkeep.cleanups import Cleanups
+from caserver.server.authority.upkeep.cleanups import Cleanups, retried
 from caserver.server.authority.upkeep.provider_health import ProviderHealth
 from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.operations.ca import RenewIntermediate, RotateRoot
@@ -141,9 +141,7 @@ class Maintenance:
     def faults(self) -> tuple[Fault, ...]:
         """The steps that have failed."""
         timers = {"IntermediateExpiring": self._renewing, "RotationFailed": self._rotating}
-        failed = (
-            Fault.of(code, timer.cause)._replace(lasted=timer.lasted) for code, timer in timers.items() if timer.cause
-        )
+        failed = (retried(Fault.of(code, timer.cause), timer) for code, timer in timers.items() if timer.cause)
         return (*failed, *self._cleanups.faults)
 
     async def run(self) -> None:

@@ -244,7 +244,8 @@ class TestAutoRotate:
             reason = degraded(node.authority)["RotationFailed"]
             assert reason.startswith("the root expires at 2036-02-27T11:55:00Z and could not be rotated: ")
             (root,) = node.authority.expiries
-            assert (root.automatic, root.problem) == (True, reason)
+            assert (root.automatic, root.problem) == (True, reason.partition("; repair")[0])
+            assert reason.endswith(" s until the leader has tried again")
             assert fails_at(node.authority.expiries) == root.expires_at
             assert await node.sign("web")
             node.control.failures.clear()
