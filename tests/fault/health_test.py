@@ -71,7 +71,7 @@ def test_a_deleted_role(site):
 
     printed = site.require_failures("SigningFails")
 
-    site.type(re.search(r"`(caserver .+?)`", printed)[1])
+    site.type(re.search(r"run: (caserver .+)", printed)[1])
 
 
 def test_a_revoked_token_of_a_follower(site):
@@ -102,7 +102,7 @@ def test_a_key_set_that_cannot_be_fetched(site):
 def test_a_sealing_key_that_no_longer_opens(site):
     site.sealed.transit.shut_out()
 
-    assert "then reload the server" in site.require_failures("SecretNotOpened")
+    assert "and reload the server" in site.require_failures("SecretNotOpened")
 
     site.sealed.transit.admit()
     for node in site.servers:
@@ -131,7 +131,7 @@ def test_a_rotation_within_vault_shows_only_a_warning(site):
         site.require_failures()
         assert "VaultRootChanged" in site.servers.leader().get("/v1/status/ready").text
 
-        (printed,) = (check["Result"] for check in site.doctor() if check["Code"] == unfinished[0])
+        (printed,) = (check["Remedy"] for check in site.doctor() if check["Code"] == unfinished[0])
         site.type(re.search(r"`(caserver .+?)`", printed)[1])
 
         assert unfinished[0] not in str(site.doctor())

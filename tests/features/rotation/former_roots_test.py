@@ -122,7 +122,9 @@ def test_a_command_shows_steps_and_warnings(
         server.answers(json.dumps(PLAN))
         code = main(["connect", "ca", words[0], f"-http-addr={server.address}", *words[1:]], {})
 
-    details = "\n\n1. Remove the root aa from the trust bundle.\n\nWarnings:\n  services without a leaf of another root: web\n"
+    details = (
+        "\n\n1. Remove the root aa from the trust bundle.\n\nWarning: services without a leaf of another root: web\n"
+    )
     assert (code, capsys.readouterr().out) == (0, head + details)
     assert (server.asked[0].method, server.asked[0].target) == ("PUT", f"{CA}/{target}")
 
