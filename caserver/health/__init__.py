@@ -3,7 +3,7 @@
 * ``codes``: every finding, with its severity and its usual remedy; begin there. ``ready_codes``: its first part.
   ``faults``: how a part of a server reports one. ``quorum``: what a cluster without a leader needs.
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
-  ``sightings``: ends the grace of a fault of unknown age.
+  ``consequences``: which findings follow from others. ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.
   ``signing``: whether each server has tried to sign.
 * ``reported``: collects the faults of all servers. ``former_reported``: the same beside an older server.

@@ -25,6 +25,7 @@ UPKEEP_CODES = {"CleanupOwed", "IntermediateExpiring"}  # they have a grace only
 _REPAIR_KEY_SET = outside("let the servers reach that address, or correct it in the auth method").then(
     run("doctor", to="fetch the keys at once")
 )
+_SAME_PORT = outside("make forward_port in the `peer` blocks equal on all servers")
 _FETCH_ROOTS = outside("let them fetch /v1/connect/ca/roots again, or restart them")
 _REPLACE = run("forecast", to="see how to replace it")
 _HOST_PROBLEM = runbook("host-problem")
@@ -92,13 +93,15 @@ CODES = READY_CODES | {
     "LeaderUnreachable": Code(
         "A server knows the leader, but its requests to the leader fail. So its clients get no new leaves. The follower "
         "itself reports the failure at once, unless its leader has changed.",
-        outside("let {server} reach the forward port of the leader, and check that the leader is not overloaded"),
+        outside("let {server} reach the forward port of the leader")
+        .otherwise(_SAME_PORT)
+        .otherwise(outside("check that the leader is not overloaded")),
         grace=GRACE,
         names_server=True,
     ),
     "ServerSilent": Code(
         "A server is connected, but has not reported the result of its trial.",
-        outside("let the servers reach the forward port of {server}").otherwise(SERVER_DOWN),
+        outside("let the servers reach the forward port of {server}").otherwise(_SAME_PORT).otherwise(SERVER_DOWN),
         grace=GRACE,
     ),
     "ServerBehind": Code(

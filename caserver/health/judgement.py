@@ -10,32 +10,17 @@ from caserver.common.holder_times import PAUSE, SETTLE
 from caserver.common.problems import ExpiryKind
 from caserver.health import algorithms, cluster, holders
 from caserver.health.chains import check_chains
-from caserver.health.codes import explained_by, finding
+from caserver.health.codes import finding
+from caserver.health.consequences import OUTAGES, place, with_causes
 from caserver.health.facts import REPORTS, REPORTS_LEVEL, TOO_OLD, Facts, Gap
 from caserver.health.issuer import check_issuer
-from caserver.health.reported import REVOKING, check_reported
+from caserver.health.reported import check_reported
 from caserver.health.signing import check_signing
 from caserver.pki.checks import Check, Severity
 from caserver.remedies import Remedy
 
 Word = Literal["healthy", "warning", "unknown", "problem"]
 
-_WITHOUT_LEADER = (
-    "NotFounded",
-    "NotListed",
-    "NoLeader",
-)  # no command helps before they end; the most telling one first
-_CONSEQUENCES = {
-    REVOKING,
-    "RootDistrusted",
-    "CleanupOwed",
-    "CANotInitialized",
-    "SigningFails",
-    "CannotSignAsLeader",
-    "RenewalFails",
-}  # they wait for the repair of other problems
-_OUTAGES = {"VaultUnavailable", "ProviderUnavailable"}
-_STOP_RENEWALS = _OUTAGES | {"VaultTokenExpiring", "VaultTokenRejected", "IntermediateExpiring", "RotationFailed"}
 _WORST_FIRST = (Severity.FAILURE, Severity.PENDING, Severity.WARNING)
 
 
@@ -110,7 +95,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(algorithms.check_signatures(facts.algorithms) if algorithms.has_mldsa_root(facts.bundle["Roots"]) else ()),
         *(algorithms.check_bundle_form(facts.algorithms) if facts.algorithms else ()),
     ]
-    return Judgement(checks, _unread(facts), bool(facts.settings.get("DevMode")))
+    return Judgement(with_causes(checks), _unread(facts), bool(facts.settings.get("DevMode")))
 
 
 def _for_leader(facts: Facts) -> Remedy | None:
@@ -130,13 +115,11 @@ def _check_expiry(facts: Facts, reported: Sequence[Check]) -> list[Check]:
     pending = {
         event["Subject"]
         for event in facts.forecast["Events"]
-        if causes & _OUTAGES or ("IntermediateExpiring" in causes and event.get("Kind") == ExpiryKind.INTERMEDIATE)
+        if causes.intersection(OUTAGES)
+        or ("IntermediateExpiring" in causes and event.get("Kind") == ExpiryKind.INTERMEDIATE)
     }
-    failed = [check for check in reported if check.code in _STOP_RENEWALS]
     return [
-        explained_by(check._replace(is_pending=check.subject in pending), failed)
-        if check.code == "RenewalFails"
-        else check
+        check._replace(is_pending=check.subject in pending) if check.code == "RenewalFails" else check
         for check in cluster.check_expiry(facts.forecast, facts.notices)
     ]
 
@@ -167,10 +150,8 @@ def _unread(facts: Facts) -> dict[str, Gap]:
     return unread
 
 
-def _order(check: Check) -> tuple[int, int, bool, bool]:
-    """Put causes first. Chains fail while another problem prevents a root, so they come late."""
-    place = _WITHOUT_LEADER.index(check.code) if check.code in _WITHOUT_LEADER else len(_WITHOUT_LEADER)
-    return _WORST_FIRST.index(check.severity), place, check.code in _CONSEQUENCES, check.name == "chains"
+def _order(check: Check) -> tuple[int, ...]:
+    return _WORST_FIRST.index(check.severity), *place(check)
 
 
 def _counted(number: int, noun: str) -> str:

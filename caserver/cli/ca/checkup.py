@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Self
 
 from caserver.cli.ca import older_facts
-from caserver.cli.ca.first_root import NO_TOKENS, cause_of_no_root, may_lack_root, why_no_root
+from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
@@ -24,6 +24,8 @@ from caserver.client.refusals import is_unknown_token
 from caserver.health.algorithms import has_mldsa_root
 from caserver.health.chains import check_chains
 from caserver.health.cluster import check_problems
+from caserver.health.codes import explained_by
+from caserver.health.consequences import with_causes
 from caserver.health.facts import Facts, Gap
 from caserver.health.holders import level_of
 from caserver.health.judgement import Judgement, judge
@@ -127,17 +129,16 @@ class Checkup:
         return judge(facts, with_key_exchange=with_key_exchange)
 
     def _refused(self, failure: CommandFailed, problems: Sequence[Degradation]) -> Judgement:
-        return Judgement([*check_chains(self.facts), *self._check_refused(failure, problems)], {})
-
-    def _check_refused(self, failure: CommandFailed, problems: Sequence[Degradation]) -> list[Check]:
-        """Return why the cluster could not be checked, and the ``problems`` that need no token."""
+        """Return why the cluster could not be checked, with the chains and the ``problems``, which need no token."""
+        chains = check_chains(self.facts)
         if not (why := self._why_no_token_works(failure)):
             self.refusal = _refusal(failure)
-            return [self.refusal, *check_problems("this server", problems)]
+            return Judgement(with_causes([*chains, self.refusal, *check_problems("this server", problems)]), {})
         self.refusal = Check("CA", "that needs a token", why)
-        told = cause_of_no_root(problems)
-        others = [problem for problem in problems if problem["Code"] != "CANotInitialized" and problem is not told]
-        return [Check("CA", NO_TOKENS, why), *(check_problems("this server", others) if others else ())]
+        cause = Check("CA", NO_TOKENS, why)
+        others = [problem for problem in problems if problem["Code"] not in BEFORE_FIRST_ROOT]
+        checks = [*(explained_by(check, [cause]) for check in chains), cause]
+        return Judgement([*checks, *(check_problems("this server", others) if others else ())], {})
 
     def _why_no_token_works(self, failure: CommandFailed) -> str:
         return why_no_root(self._api) if may_lack_root(failure) else ""

@@ -55,7 +55,8 @@ def _examine_subject(parsed: Parsed, api: API, checkup: Checkup) -> Examination 
 
 def _examine_ca(api: API, environ: Mapping[str, str], checkup: Checkup, wait: float) -> Examination:
     checkup, judgement = await_outcome(checkup, wait, _show_pending)
-    checks = [*judgement.checks, *check_folder(api, environ)]
+    of_folder = () if checkup.refusal else check_folder(api, environ)  # its request would be refused, too
+    checks = [*judgement.checks, *of_folder]
     return Examination(judgement._replace(checks=checks), checkup.facts.now)
 
 

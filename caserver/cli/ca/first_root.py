@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 NO_TOKENS = "this server has no first root yet, so it accepts no token"
 _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
+BEFORE_FIRST_ROOT = {*_CAUSES, "CANotInitialized"}  # ``why_no_root`` explains them all
 
 
 def may_lack_root(failure: BaseException) -> bool:
@@ -33,7 +34,7 @@ def why_no_root(api: API) -> str:
     with suppress(CommandFailed):
         if api.ask(None, routes.GET_CA_ROOTS, query={"stale": ""})["TrustDomain"]:  # tokens exist from then on
             return ""
-        if cause := cause_of_no_root(problems_of_server(api)):
+        if cause := _cause_of_no_root(problems_of_server(api)):
             return cause["Reason"]
         return (
             f"try again in a moment; if that lasts, only the leader knows the reason. Its address for Raft is "
@@ -42,7 +43,7 @@ def why_no_root(api: API) -> str:
     return ""
 
 
-def cause_of_no_root(problems: Iterable[Degradation]) -> Degradation | None:
+def _cause_of_no_root(problems: Iterable[Degradation]) -> Degradation | None:
     """Return the problem that best explains why the CA is not initialized."""
     by_code = {problem["Code"]: problem for problem in problems}
     return next((by_code[code] for code in _CAUSES if code in by_code), None)

@@ -102,7 +102,7 @@ def without_errno(text: str) -> str:
 def _refusal(error: UnexpectedResponse, action: Attempt | None) -> str:
     """Return our words for an answer; empty if those of the server are clear."""
     if lacks_only_a_leader(error):
-        return "the cluster has no leader"
+        return "the server reaches no leader"  # there may be one, behind a blocked port
     if error.code is ErrorCode.UNKNOWN_TOKEN and action and action.may_be_unknown:
         return "it does not exist, or the servers do not know your own token"
     if template := _REFUSALS.get(error.code):

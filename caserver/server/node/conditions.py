@@ -92,8 +92,8 @@ class Conditions:
         has_conditions = self._log.state.level >= ReadCondition.operation.level
         for fault in self._faults(names_methods=False):
             severity = finding(fault.code, "", "", lasted=fault.lasted).severity
-            is_lasting = severity is Severity.FAILURE and not is_in_ready(fault.code)
-            if is_lasting or (replaced_code(fault.code) and not has_conditions):
+            is_due = severity is Severity.FAILURE or (replaced_code(fault.code) and not has_conditions)
+            if is_due and not is_in_ready(fault.code):
                 yield fault
 
     async def _answer(self, caller: Caller, request: ReadCondition) -> ConditionRead:

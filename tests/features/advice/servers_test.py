@@ -1,11 +1,15 @@
 """Servers stop, hang and lose their data, as in the drills. These faults need real processes and real time."""
 
+import json
 from functools import partial
 
 import pytest
 
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
+from tests.testkit.operator.reading import of_status
 from tests.testkit.operator.real import real
+from tests.testkit.operator.terminal import typed
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, wait_for
 
 pytestmark = pytest.mark.slow
 LOST = r"lost|gone|no data"  # conditions that are true of a machine without its disk
@@ -114,3 +118,20 @@ async def test_two_servers_that_rejoin_without_data_need_the_recovery(place):
         await operator.repair(look)
         assert operator.runbook == "lost-majority"
     place.cluster.wait_for_log("caserver help lost-majority", place.terminal)
+
+
+@pytest.mark.parametrize("acl", [ACL_SETTINGS, {}], ids=["with ACLs", "without"])
+def test_a_new_cluster_that_lacks_a_server_gets_only_the_advice_to_start_it(tmp_path, acl):
+    with Cluster(tmp_path, ("ca1", "ca2", "ca3"), settings={"acl": acl}) as cluster:
+        first, second, _ = cluster
+        cluster.start(first)
+        cluster.start(second)
+        environ = {"CONSUL_HTTP_ADDR": first.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+        ready = partial(first.try_get, "/v1/status/ready")
+        wait_for("the second server", lambda: ((reply := ready()) and "missing: ca3" in reply.text) or None)
+
+        status = typed(["status"], environ).text
+        checks = json.loads(typed(["status", "-format=json"], environ).text)["Checks"]
+
+    assert "start ca3" in of_status(status).text
+    assert [check for check in checks if check["Severity"] == "failure" and "start ca3" not in check["Remedy"]] == []

@@ -1,8 +1,11 @@
 """Each server tells all its faults with their remedies, and the verdict shows each fault once."""
 
+from datetime import timedelta
+
 import pytest
 from msgspec import UNSET
 
+from caserver.cli.frame.waiting import local_time
 from caserver.common.environment import release
 from caserver.errors import ProviderUnavailable
 from caserver.health.faults import Fault
@@ -84,3 +87,11 @@ async def test_each_command_of_a_remedy_has_the_flags_by_which_the_user_has_reac
 
     assert f"`caserver roots withdraw -dry-run {root} {flag}`" in printed
     assert f"caserver roots withdraw {root} {flag}\n" in printed
+
+
+async def test_an_expired_https_certificate_is_not_also_one_that_expires():
+    now = local_time()
+    async with site_of(certificate=(now - timedelta(days=9), now - timedelta(days=1))) as site:
+        codes = set(await site.of_route())
+
+    assert codes & {"CertificateInvalid", "CertificateExpires"} == {"CertificateInvalid"}

@@ -75,7 +75,7 @@ def test_the_level_of_a_server_that_is_cut_off_does_not_count(server, capsys):
 
     assert main(["holders", "dismiss", "a"], {"CONSUL_HTTP_ADDR": server.address}) == 1
 
-    assert "the cluster has no leader" in capsys.readouterr().err
+    assert "the server reaches no leader" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,35 @@
+"""Which findings follow from others. A consequence comes after its causes, and has the remedy of the first one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from caserver.health.codes import explained_by
+from caserver.pki.checks import Check
+
+WITHOUT_LEADER = ("NotFounded", "NotListed", "NoLeader")  # no command helps before they end; the most telling one first
+OUTAGES = ("VaultUnavailable", "ProviderUnavailable")
+# The causes of each consequence, the most telling one first. A cause may be the consequence of an earlier row.
+_CAUSES = {
+    "NoLeader": ("NotFounded", "NotListed"),
+    "CANotInitialized": ("CATrouble", *WITHOUT_LEADER, "ClockSkew"),
+    "ChainsRejected": ("CANotInitialized",),
+    "RenewalFails": (*OUTAGES, "VaultTokenRejected", "VaultTokenExpiring", "IntermediateExpiring", "RotationFailed"),
+}
+# These have their own remedy, which works only after the repair of other problems.
+_LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "SigningFails", "CannotSignAsLeader"}
+
+
+def with_causes(checks: Sequence[Check]) -> list[Check]:
+    """Give each consequence the remedy of its cause. Its own one, such as a wait, would lead nowhere."""
+    found = list(checks)
+    for code, causes in _CAUSES.items():
+        present = [check for cause in causes for check in found if check.code == cause]
+        found = [explained_by(check, present) if check.code == code else check for check in found]
+    return found
+
+
+def place(check: Check) -> tuple[int, bool, bool]:
+    """Return the key that puts causes first. Chains fail while another problem prevents a root, so they come last."""
+    first = WITHOUT_LEADER.index(check.code) if check.code in WITHOUT_LEADER else len(WITHOUT_LEADER)
+    return first, check.code in _LATE or check.code in _CAUSES, check.name == "chains"
