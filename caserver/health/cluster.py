@@ -13,6 +13,7 @@ from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
+from caserver.health.quorum import other_secret, share_secret
 from caserver.health.ready_codes import READY_CODES
 from caserver.pki.checks import Check, Severity, check_service_names
 from caserver.remedies import Remedy, outside, run, runbook
@@ -40,10 +41,16 @@ NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  
 REMEDIES = {name: str(usual_remedy(name)) for name in READY_CODES}
 
 
-def check_servers(health: Health, now: datetime | None = None, for_leader: Remedy | None = None) -> list[Check]:
+def check_servers(
+    health: Health,
+    now: datetime | None = None,
+    for_leader: Remedy | None = None,
+    distrusted: Mapping[str, str] | None = None,
+) -> list[Check]:
     """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending.
 
     ``for_leader`` is what a cluster without a leader needs. It replaces the remedies of single servers.
+    ``distrusted`` is as in ``Facts``.
     """
     leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
     spare = health["FailureTolerance"]
@@ -57,6 +64,9 @@ def check_servers(health: Health, now: datetime | None = None, for_leader: Remed
             lasted = inf if now is None else _lasted(server, now)
             name = server["Name"]
             remedy = for_leader or usual_remedy(code, name)
+            if server["SerfStatus"] != "alive" and (witness := (distrusted or {}).get(name)):
+                text = other_secret(witness)
+                remedy = for_leader or share_secret(witness, [name], has_majority=leader is not None)
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 

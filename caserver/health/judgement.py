@@ -77,7 +77,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
     reported = check_reported(facts)
     checks = [
         *check_chains(facts),
-        *(cluster.check_servers(facts.health, facts.now, _for_leader(facts)) if facts.health else ()),
+        *(cluster.check_servers(facts.health, facts.now, _for_leader(facts), facts.distrusted) if facts.health else ()),
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from caserver.health.faults import Fault
-from caserver.remedies import outside, runbook
+from caserver.remedies import Remedy, outside, runbook
 
 _RECOVERY = runbook("lost-majority", to="recover the cluster")
 
@@ -17,10 +17,28 @@ class Member(NamedTuple):
     name: str
     is_connected: bool
     lacks_vote: bool  # it is connected, and has said so; a server that is down may come back with its vote
+    is_distrusted: bool = False  # its address answers, but without a common cluster secret
 
 
-def no_leader(members: Sequence[Member]) -> Fault:
-    """Return the fault of a server that knows no leader. Only a leader gives a vote back, so lost votes stay lost."""
+def other_secret(here: str) -> str:
+    """Return what a failed handshake says about a peer. It proves neither who answers, nor whose secret is wrong."""
+    return f"answers, but not with the cluster_secret of {here}"
+
+
+def share_secret(here: str, distrusted: Sequence[str], *, has_majority: bool) -> Remedy:
+    """Return the remedy for ``other_secret``. Only a server that a majority accepts may call its own secret the right one."""
+    names = _names(distrusted)
+    if has_majority:
+        step = f"copy the cluster_secret of {here} to {names}, and restart {names}"
+    else:
+        compared = _names(sorted([here, *distrusted]))
+        step = f"compare cluster_secret on {compared}, correct the wrong one, and restart that server"
+    addresses = outside(f"correct the address of {names} in the `peer` blocks")
+    return outside(step).otherwise(addresses, "if the secrets are already equal")
+
+
+def no_leader(here: str, members: Sequence[Member]) -> Fault:
+    """Return the fault of the server ``here``, which knows no leader. Only a leader gives a vote back, so lost votes stay lost."""
     quorum = len(members) // 2 + 1
     down = [member.name for member in members if not member.is_connected]
     possible = sum(not member.lacks_vote for member in members)
@@ -28,11 +46,21 @@ def no_leader(members: Sequence[Member]) -> Fault:
         lost = _names([member.name for member in members if member.lacks_vote])
         reason = f"no leader is known, and none can be elected: {lost} lost the data, so the voters are no majority"
         return Fault("NoLeader", reason, _RECOVERY if possible else runbook("restore", to="start from a backup"))
-    if possible - len(down) < quorum:
+    if possible - len(down) >= quorum:
+        return Fault("NoLeader", "no leader is known")
+    distrusted = [member.name for member in members if member.is_distrusted]
+    if not distrusted:
         for_good = f"only if {'it is' if len(down) == 1 else 'they are'} lost for good"
-        remedy = outside(f"start {_names(down)}, or repair the network connection").otherwise(_RECOVERY, for_good)
-        return Fault("NoLeader", "no leader is known", remedy)
-    return Fault("NoLeader", "no leader is known")
+        return Fault("NoLeader", "no leader is known", _start(down).otherwise(_RECOVERY, for_good))
+    # No recovery yet: with the right secret, these servers may complete the majority.
+    remedy = share_secret(here, distrusted, has_majority=len(members) - len(down) >= quorum)
+    stopped = [name for name in down if name not in distrusted]
+    reason = f"no leader is known: {'each of ' * (len(distrusted) > 1)}{_names(distrusted)} {other_secret(here)}"
+    return Fault("NoLeader", reason, _start(stopped).then(remedy) if stopped else remedy)
+
+
+def _start(names: Sequence[str]) -> Remedy:
+    return outside(f"start {_names(names)}, or repair the network connection")
 
 
 def _names(names: Sequence[str]) -> str:

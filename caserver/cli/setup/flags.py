@@ -65,7 +65,7 @@ SECRET_FLAG = Flag(
 )
 FORMER_FLAG = Flag(
     "former-secrets",
-    f"The file {FORMER}, for a backup from before a change of the secret. The servers get only the present secret.",
+    f"A file of secrets, such as {FORMER}, for a backup from before a change of the secret. The servers get only the present secret.",
     placeholder="path",
     kind=Kind.READ,
 )

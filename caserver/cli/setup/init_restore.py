@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shlex
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -28,7 +29,7 @@ from caserver.server.keys.keyring import Keyring, decode_secret
 from caserver.server.keys.sealed_secret.sealing import Sealing
 from caserver.server.keys.sealed_values import Resealer, SnapshotKeys
 from caserver.server.node.archive import ARCHIVE_MAX, read_meta
-from caserver.server.node.snapshot_checks import Verified, verify
+from caserver.server.node.snapshot_checks import SecretMissing, Verified, verify
 from caserver.server.node.snapshot_resealing import resealed
 from caserver.server.node.unpacking import open_snapshot
 from caserver.server.raft.storage.file_names import FIRST_STATE
@@ -132,12 +133,6 @@ def _verified(data: bytes, config: AgentConfig, former: Sequence[Secret]) -> tup
     keys = SnapshotKeys(keyring)
     if not seal:
         raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
-    if sealed_key_id(seal) not in keys.key_ids:
-        raise InvalidArchive(
-            f"it is sealed with key {sealed_key_id(seal)}, but the secret has only {', '.join(keys.key_ids)}; "
-            "give the secret that the servers had at the time of the backup. If the secret has changed since, "
-            f"add -{FORMER_FLAG.name}=FOLDER/{FORMER}"
-        )
     snapshot = verify(data, keys)
     needed = {sealed_key_id(seal), *snapshot.key_ids}
     if needed.issubset(keyring_of(config.cluster_secrets).key_ids):
@@ -149,18 +144,34 @@ def _verified(data: bytes, config: AgentConfig, former: Sequence[Secret]) -> tup
     return _verified(resealed(snapshot, Resealer(keyring), keys, SystemEntropy()), config, ())
 
 
+def _supply(missing: Sequence[str], parsed: Parsed, sources: Mapping[Secret, Path]) -> str:
+    """Return how to give the secrets with these IDs to ``init``. A change by hand leaves no file of former secrets."""
+    secret = f"the secret of key {', '.join(missing)}, which the servers had at the time of the backup,"
+    if named := parsed.text(FORMER_FLAG.name):
+        return f"add {secret} as a line to {printable(named)}, and repeat the command"
+    if found := next((path for line, path in sources.items() if id_of(line) in missing), None):
+        return f"repeat the command with -{FORMER_FLAG.name}={printable(shlex.quote(str(found)))}"
+    return f"write {secret} into a file, and repeat the command with -{FORMER_FLAG.name}=FILE"
+
+
 def restored_files(
     parsed: Parsed, config: AgentConfig, origin: Origin
 ) -> tuple[dict[str, bytes], str, dict[str, object]]:
     """Verify the backup; return its copies and the former secrets by their paths, a description, and the facts for JSON."""
     path = parsed.text("restore")
-    former = _former(_former_lines(parsed), origin.lost_sealing)
+    sources = _former_lines(parsed)
+    former = _former(sources, origin.lost_sealing)
     try:
         with open_snapshot(Path(path)) as file:
             data = file.read(ARCHIVE_MAX + 1)
         data, snapshot = _verified(data, config, former.secrets if FORMER_FLAG.name in parsed.given else ())
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
+    except SecretMissing as exc:
+        raise CommandFailed(
+            f"-restore={printable(path)}: it is sealed with key {', '.join(exc.missing)}, but the secret has only "
+            f"{', '.join(exc.held)}; {_supply(exc.missing, parsed, sources)}"
+        ) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"-restore={printable(path)}: {worded(exc)}") from exc
     if (mode := snapshot.state.acl.mode) and (mode.default_allow or not mode.enabled):

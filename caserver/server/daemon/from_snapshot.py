@@ -18,6 +18,7 @@ import structlog
 from caserver.common.environment import Entropy
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
+from caserver.remedies import outside
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.backup_guard import OwnBackups, refuse_used_folder
 from caserver.server.daemon.own_secret import SECRET_FILE, keyring_of, known_keyring
@@ -28,7 +29,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import Meta, read
-from caserver.server.node.snapshot_checks import verified
+from caserver.server.node.snapshot_checks import SecretMissing, verified
 from caserver.server.node.unpacking import open_snapshot
 from caserver.server.providers.registry import config_formats
 from caserver.server.raft.storage import recovery
@@ -112,6 +113,11 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
         state = verified(meta, own, SnapshotKeys(keyring)).state
     except OSError as exc:
         raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
+    except SecretMissing as exc:
+        remedy = outside(
+            "list the secret of the cluster that saved it after the current one on every server, and start them again"
+        )
+        raise InvalidConfig.like(exc.with_remedy(remedy), f"-restore={file}") from exc
     except InvalidArchive as exc:
         raise InvalidConfig(f"-restore={file}: {exc.detail}") from exc
     return meta, lambda _: state

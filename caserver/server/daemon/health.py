@@ -15,7 +15,7 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.health.codes import is_in_ready, usual_remedy
 from caserver.health.faults import Fault
-from caserver.health.quorum import Member, no_leader
+from caserver.health.quorum import Member, no_leader, other_secret, share_secret
 from caserver.health.ready_codes import ELECTION_GRACE
 from caserver.remedies import outside, run
 from caserver.server.api.documents import ca as documents
@@ -182,10 +182,7 @@ class Health:
             reasons = dict.fromkeys(_silent(leadership), "does not answer the leader and may hang")
             down = (name for name, connected in leadership.peers.items() if not connected)
             reasons |= dict.fromkeys(down, "is not connected to the leader")
-            return [
-                Fault("ServerUnreachable", f"{name} {reason}", usual_remedy("ServerUnreachable", name))
-                for name, reason in sorted(reasons.items())
-            ]
+            return [_unreachable(name, reason, leadership) for name, reason in sorted(reasons.items())]
         if leadership.is_voter:
             return []
         remedy = (
@@ -206,16 +203,25 @@ def _silent(leadership: Leadership) -> set[str]:
     return {name for name, seconds in leadership.silences.items() if seconds > STALLED_AFTER}
 
 
+def _unreachable(name: str, reason: str, leadership: Leadership) -> Fault:
+    """Return the fault of a server that this leader misses."""
+    if name not in leadership.distrusted:
+        return Fault("ServerUnreachable", f"{name} {reason}", usual_remedy("ServerUnreachable", name))
+    remedy = share_secret(leadership.node, [name], has_majority=True)
+    return Fault("ServerUnreachable", f"{name} {reason}: it {other_secret(leadership.node)}", remedy)
+
+
 def _no_leader(leadership: Leadership) -> Fault:
     """A server that is not listed, or waits for a first election, has another fault with the remedy."""
     if leadership.obstacle is not None or not leadership.is_listed:
         return Fault("NoLeader", "no leader is known")
     silent = _silent(leadership)
     peers = (
-        Member(name, is_connected and name not in silent, name in leadership.learners)
+        Member(name, is_connected and name not in silent, name in leadership.learners, name in leadership.distrusted)
         for name, is_connected in leadership.peers.items()
     )
-    return no_leader(sorted([Member(leadership.node, is_connected=True, lacks_vote=not leadership.is_voter), *peers]))
+    own = Member(leadership.node, is_connected=True, lacks_vote=not leadership.is_voter)
+    return no_leader(own.name, sorted([own, *peers]))
 
 
 def _unlisted(leadership: Leadership) -> Fault:

@@ -41,6 +41,7 @@ class AddressBook:
         self.first_contacts = sorted(blocks.keys() - {node})
         self.wanted: Mapping[str, ServerAddress | None] = dict.fromkeys(self.first_contacts)
         self.faults: dict[str, str] = {}  # why the last attempt failed, by name
+        self.distrusted: set[str] = set()  # the last attempt got an answer, but showed no common cluster secret
         self.listens = node in blocks  # other servers can connect to this one
         self.on_change: Callable[[], None] = lambda: None  # of ``wanted``
 
@@ -70,11 +71,16 @@ class AddressBook:
         """Note that the server answered at ``address``."""
         self._reached[name], self._failures[name] = address, 0
         self.faults.pop(name, None)
+        self.distrusted.discard(name)
 
-    def failed(self, name: str, fault: str) -> None:
+    def failed(self, name: str, fault: str, *, is_distrusted: bool = False) -> None:
         """Note that an attempt failed."""
         self._failures[name] = self._failures.get(name, 0) + 1
         self.faults[name] = fault
+        if is_distrusted:
+            self.distrusted.add(name)
+        else:
+            self.distrusted.discard(name)
 
     def _candidates(self, name: str) -> list[ServerAddress]:
         announced = self._announced.get(name)

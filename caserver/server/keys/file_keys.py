@@ -25,6 +25,17 @@ class Unreadable(Corrupt):
     """The file is not damaged, but this configuration or release cannot read it."""
 
 
+class KeyNotConfigured(Unreadable):
+    """The file names a cluster secret that this server does not hold. The text has the remedy for a file with data."""
+
+    def __init__(self, problem: str) -> None:
+        super().__init__(
+            f"{problem}: list the former secret behind the new one. If it is lost, or the file is damaged, move the files "
+            "out of data_dir and start with -rejoin (for a single server, restore a backup)"
+        )
+        self.problem = problem
+
+
 class FileKey(Struct, frozen=True):
     """Key of one cluster secret for one kind of file."""
 
@@ -51,11 +62,9 @@ class FileKeys:
         """Return the key with this ID; Unreadable if it is not configured."""
         held = self._by_id.get(key_id)
         if held is None:
-            raise Unreadable(
+            raise KeyNotConfigured(
                 f"{self.file} was written with cluster_secret key {key_id.hex()}, which is not configured (configured: "
-                f"{', '.join(each.hex() for each in self._by_id)}): list the former secret behind the new one. If it is lost, "
-                "or the file is damaged, move the files out of data_dir and start with -rejoin (for a single server, restore a "
-                "backup)"
+                f"{', '.join(each.hex() for each in self._by_id)})"
             )
         return held
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import io
+from collections.abc import Sequence
 
 from msgspec import Struct
 
 from caserver.errors import Corrupt, InvalidArchive
+from caserver.remedies import outside
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node import archive
 from caserver.server.node.snapshot_state import decoded
@@ -14,6 +16,21 @@ from caserver.server.state.machine.codec import Keep
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed, sealed_key_id
+
+_LIST_AND_RELOAD = outside(
+    "list the secret of the cluster that saved it after the current one on every server, reload them, and restore again"
+)
+
+
+class SecretMissing(InvalidArchive):
+    """The snapshot needs other cluster secrets. The remedy is that for a running cluster; other callers replace it."""
+
+    def __init__(self, missing: Sequence[str], held: Sequence[str]) -> None:
+        super().__init__(
+            f"the snapshot is sealed with key {', '.join(missing)}, but cluster_secret has only {', '.join(held)}"
+        )
+        self.missing, self.held = missing, held  # key IDs
+        self.with_remedy(_LIST_AND_RELOAD)
 
 
 class Verified(Struct, frozen=True):
@@ -39,7 +56,7 @@ def verified(meta: archive.Meta, encoded: bytes, keys: SnapshotKeys, keep: Keep 
     key_ids = keys_in_state(state)
     unknown = sorted(key_ids - set(keys.key_ids))
     if unknown:
-        raise _unknown_key(", ".join(unknown), keys)
+        raise SecretMissing(unknown, keys.key_ids)
     for name, value in sealed_values(state).items():
         try:
             keys.verify(name, value)
@@ -52,14 +69,6 @@ def _check_seal(seal: Sealed, encoded: bytes, keys: SnapshotKeys) -> None:
     if not seal:
         raise InvalidArchive("the snapshot has no seal: caserver did not save it, or it was altered")
     if sealed_key_id(seal) not in keys.key_ids:
-        raise _unknown_key(sealed_key_id(seal), keys)
+        raise SecretMissing([sealed_key_id(seal)], keys.key_ids)
     if not keys.is_seal_of(seal, encoded):
         raise InvalidArchive("the seal does not match the snapshot: it was altered after it was saved; use another one")
-
-
-def _unknown_key(key: str, keys: SnapshotKeys) -> InvalidArchive:
-    return InvalidArchive(
-        f"the snapshot is sealed with key {key}, but cluster_secret has only "
-        f"{', '.join(keys.key_ids)}: list the secret of the cluster that saved it after the current one on every "
-        "server, reload them, and restore again"
-    )

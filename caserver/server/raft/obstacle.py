@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from caserver.health.faults import Fault
+from caserver.health.quorum import other_secret, share_secret
 from caserver.remedies import Remedy, outside, runbook
 from caserver.server.raft.entries import FIRST_INDEX
 from caserver.server.raft.members import WITH_VOTE, WITHOUT_ENTRIES, Members
@@ -10,6 +11,8 @@ from caserver.server.raft.messages import Stage
 
 _NOT_FORMED = "a new cluster elects its first leader once every listed server takes part; missing: "
 _NOT_RESUMED = "after -restore, an import or a migration, the first election waits for every listed server; missing: "
+_AS_NEW = "without -rejoin"
+_SAME_STATE = "with the same backup or import and the same ca_config"
 _NEW_CA = outside("remove -rejoin and join_existing, and empty the data directory of this server")
 _NOTHING_TO_REJOIN = Fault(
     "NotFounded",
@@ -21,7 +24,7 @@ _WRONG_PEERS = outside(
 )
 
 
-def obstacle(members: Members) -> Fault | None:
+def obstacle(node: str, members: Members) -> Fault | None:
     """Return the reason with the remedy; None in a cluster that is not new."""
     if members.stage is Stage.LEARNER:
         if not _nobody_has_entries(members):
@@ -32,6 +35,8 @@ def obstacle(members: Members) -> Fault | None:
         return None
     views = {peer: members.peers[peer] for peer in members.others}
     missing = {peer: _shown(members, view.stage) for peer, view in views.items() if view.stage not in needed}
+    if distrusted := [peer for peer in missing if peer in members.addresses.distrusted]:
+        return _without_common_secret(node, members, missing, distrusted)
     if not _has_import(members):
         return Fault("NotFounded", _NOT_FORMED + _listed(missing), _start(missing)) if missing else None
     index, latest = max(((view.snapshot_index, peer) for peer, view in views.items()), default=(0, ""))
@@ -40,13 +45,24 @@ def obstacle(members: Members) -> Fault | None:
     return _not_resumed(missing) if missing else None
 
 
-def _start(missing: dict[str, str], how: str = "without -rejoin") -> Remedy:
+def _without_common_secret(node: str, members: Members, missing: dict[str, str], distrusted: list[str]) -> Fault:
+    """The ``distrusted`` servers run, so only the other missing ones must be started."""
+    heading, how = (_NOT_RESUMED, _SAME_STATE) if _has_import(members) else (_NOT_FORMED, _AS_NEW)
+    connected = 1 + sum(members.peers[peer].linked for peer in members.others)
+    remedy = share_secret(node, distrusted, has_majority=2 * connected > len(members.servers))
+    if others := {peer: why for peer, why in missing.items() if peer not in distrusted}:
+        remedy = _start(others, how).then(remedy)
+    reasons = missing | dict.fromkeys(distrusted, f"it {other_secret(node)}")
+    return Fault("NotFounded", heading + _listed(reasons), remedy)
+
+
+def _start(missing: dict[str, str], how: str = _AS_NEW) -> Remedy:
     return outside(f"start {', '.join(missing)} {how}, and check that the servers reach each other")
 
 
 def _not_resumed(missing: dict[str, str]) -> Fault:
     remedy = (
-        _start(missing, "with the same backup or import and the same ca_config")
+        _start(missing, _SAME_STATE)
         .otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong")
         .otherwise(runbook("lost-majority"), "only if the data of a server is lost")
     )

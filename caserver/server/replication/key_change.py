@@ -182,9 +182,11 @@ def _third_round(target: str, held: Mapping[str, tuple[str, ...]], hosts: int, p
         awaited.append(f"the partners {', '.join(partners)} to confirm the new secret")
     wait = f"wait for {', and for '.join(awaited)}. Then " if awaited else ""
     names = [name for name, keys in held.items() if len(keys) > 1]
+    former = sorted({key for keys in held.values() for key in keys} - {target})
     return Note(
         NoteCode.REMOVE_FORMER_SECRETS,
-        f"Round 3 of 3: {wait}keep only the secret of key {target} on {', '.join(names)}, and reload.",
+        f"Round 3 of 3: {wait}copy the secret of key {', '.join(former)} to a file in your safe place, because older backups "
+        f"need it. Then keep only the secret of key {target} on {', '.join(names)}, and reload.",
         key=target,
         servers=names,
         hosts=hosts,

@@ -27,6 +27,16 @@ RECOVERY = "to recover the cluster, follow: caserver help lost-majority"
     ],
 )
 def test_the_recovery_comes_first_only_if_no_start_can_bring_a_majority(servers, remedy):
-    fault = no_leader([Member(f"n{number}", *server) for number, server in enumerate(servers, 1)])
+    fault = no_leader("n1", [Member(f"n{number}", *server) for number, server in enumerate(servers, 1)])
 
     assert (fault.remedy and str(fault.remedy)) == remedy
+
+
+def test_a_server_with_another_secret_is_neither_started_nor_given_up():
+    fault = no_leader("n1", [Member("n1", *VOTER), Member("n2", *DOWN), Member("n3", *DOWN, is_distrusted=True)])
+
+    assert fault.text == (
+        "no leader is known: n3 answers, but not with the cluster_secret of n1; start n2, or repair the network connection; "
+        "then compare cluster_secret on n1 and n3, correct the wrong one, and restart that server; "
+        "if the secrets are already equal, correct the address of n3 in the `peer` blocks"
+    )

@@ -94,6 +94,7 @@ class Gathering:
                 await self._read_leader()
         if not facts.is_led:
             await self._read_without_leader(leadership)
+        facts.distrusted = dict.fromkeys(self._node.log.leadership.distrusted, leadership.node)
         self._note_silent(silent)
         await self._read_state()
         self._read_tokens()

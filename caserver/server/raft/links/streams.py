@@ -79,6 +79,10 @@ class _Refused(Exception):
         self.peer = peer  # the name in its certificate
 
 
+class _Distrusted(_Refused):
+    """One end has rejected the certificate of the other, so not even the name of the other end is proven."""
+
+
 class _Link(Struct, frozen=True, eq=False):
     """One authenticated connection."""
 
@@ -214,7 +218,7 @@ class Streams:
             try:
                 link, used = await self._reach(peer, address)
             except _Refused as exc:
-                addresses.failed(peer, f"{address}: {exc}")
+                addresses.failed(peer, f"{address}: {exc}", is_distrusted=isinstance(exc, _Distrusted))
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
@@ -263,7 +267,7 @@ class Streams:
         except BaseException as exc:
             frames.abort()
             if _is_distrust(exc):
-                raise _Refused(peer, _DISTRUST) from exc
+                raise _Distrusted(peer, _DISTRUST) from exc
             raise
 
     async def _hold(self, link: _Link, address: ServerAddress, *, is_detour: bool) -> None:

@@ -19,8 +19,9 @@ import structlog
 from msgspec.structs import asdict, replace
 
 from caserver.errors import Corrupt
+from caserver.remedies import Remedy, outside
 from caserver.server.internode.membership import FIRST_GENERATION, RESTORED, Membership
-from caserver.server.keys.file_keys import FileKeys, Unreadable
+from caserver.server.keys.file_keys import FileKeys, KeyNotConfigured, Unreadable, unverified
 from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.raft.entries import FIRST_INDEX, Entry
 from caserver.server.raft.ports import Disk
@@ -297,6 +298,10 @@ def _judge(
         return None, fault if has_log or has_snapshot else None
     try:
         marker = Marker.decode(content, keys)
+    except KeyNotConfigured as exc:
+        if not has_snapshot and (remedy := _for_unused(content)):
+            raise Unreadable(f"{exc.problem}; {remedy}") from exc
+        raise
     except ValueError as exc:
         return None, f"{MARKER_FILE} cannot be read ({exc})"
     if marker.importing:
@@ -305,6 +310,26 @@ def _judge(
     if not has_log and (marker.initialised or has_snapshot):
         return marker, f"{JOURNAL_FILE} is gone: term, vote and entries of this server are lost"
     return marker, None
+
+
+def _for_unused(content: bytes) -> Remedy | None:
+    """Return the remedy for a marker under an unknown key, if it says that the server never took part in a cluster.
+
+    The marker cannot be verified, so it only chooses the advice. An empty server that meets a member still refuses to run.
+    """
+    try:
+        marker = msgspec.convert(unverified(content)[1], Marker)
+    except ValueError:
+        return None
+    new = Marker(marker.node, marker.members)
+    unused = "this server never had a vote or an entry here, so move the files out of data_dir"
+    if marker == new:
+        return outside(f"{unused}, and start it without -rejoin").otherwise(
+            outside("move the files out and start it with -rejoin"), "only if its cluster has already had a leader"
+        )
+    if marker == replace(new, generation=None, rejoining=True):
+        return outside(f"{unused}, and start it with -rejoin again")
+    return None
 
 
 def _require_sound(marker: Marker | None, fault: str | None, *, single: bool) -> None:

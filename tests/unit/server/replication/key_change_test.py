@@ -154,8 +154,9 @@ def test_a_step_back_is_seen_by_a_server_that_has_not_applied_its_log_yet():
         (((A, B), (B, A), (A, B)), OLD, f"the secret of key {B} to the first line on n1, n3,"),
         (((B, A), (A, B), (B, A)), OLD, f"the secret of key {B} to the first line on n2,"),
         (((B, A), (B, A), (B, A)), OLD, f"Wait a few seconds: key {A} is still needed"),
-        (((B, A), (B,), (B, A)), NEW, f"Round 3 of 3: keep only the secret of key {B} on n1, n3,"),
-        (((B,), (B,), (B, A)), NEW, f"Round 3 of 3: keep only the secret of key {B} on n3,"),
+        (((B, A), (B,), (B, A)), NEW, f"Round 3 of 3: copy the secret of key {A} to a file in your safe place"),
+        (((B, A), (B,), (B, A)), NEW, f"Then keep only the secret of key {B} on n1, n3,"),
+        (((B,), (B,), (B, A)), NEW, f"Then keep only the secret of key {B} on n3,"),
         (((B,), (B,), (B,)), NEW, ""),
     ],
 )

@@ -179,6 +179,25 @@ class TestChangedSecret:
                 started(disk, rejoin=rejoin)
             assert disk.read(name) == other.read(name)
 
+    @pytest.mark.parametrize(("rejoin", "advice"), [(False, "without -rejoin; only if"), (True, "with -rejoin again")])
+    def test_a_directory_without_a_vote_under_an_unknown_secret_may_be_emptied(self, rejoin: bool, advice: str) -> None:
+        disk = MemoryDisk()
+        started(disk, keyring=Keyring([self.OLD]), rejoin=rejoin)
+        before = {name: disk.read(name) for name in FILES}
+
+        with pytest.raises(Corrupt, match=f"never had a vote or an entry here.* start it {advice}"):
+            started(disk, rejoin=rejoin)
+        assert {name: disk.read(name) for name in FILES} == before
+
+    def test_a_voter_without_entries_under_an_unknown_secret_must_rejoin(self) -> None:
+        disk = MemoryDisk()
+        with opened(disk, keyring=Keyring([self.OLD])) as directory:
+            directory.load(on_fault=no_fault)
+            directory.mark_initialised()
+
+        with pytest.raises(Corrupt, match=r"list the former secret.* start with -rejoin"):
+            started(disk)
+
 
 class TestRefusals:
     def refused(self, disk: MemoryDisk, text: str, **options: Any) -> None:
