@@ -16,17 +16,24 @@ _CAUSES = {
     "ChainsRejected": ("CANotInitialized",),
     "RenewalFails": (*OUTAGES, "VaultTokenRejected", "VaultTokenExpiring", "IntermediateExpiring", "RotationFailed"),
 }
+# Without a leader, no backup is confirmed and no host logs in. And no advised command would work.
+_FOLLOW_LOST_LEADER = {"BackupOverdue", "HostsAway", "HostsSilent", "HoldersUnknown"}
 # These have their own remedy, which works only after the repair of other problems.
 _LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "SigningFails", "CannotSignAsLeader"}
 
 
-def with_causes(checks: Sequence[Check]) -> list[Check]:
+def with_causes(checks: Sequence[Check], *, is_led: bool = True) -> list[Check]:
     """Give each consequence the remedy of its cause. Its own one, such as a wait, would lead nowhere."""
     found = list(checks)
     for code, causes in _CAUSES.items():
         present = [check for cause in causes for check in found if check.code == cause]
         found = [explained_by(check, present) if check.code == code else check for check in found]
-    return found
+    leaderless = [] if is_led else [check for code in WITHOUT_LEADER for check in found if check.code == code]
+    return [explained_by(check, leaderless) if _needs_leader(check) else check for check in found]
+
+
+def _needs_leader(check: Check) -> bool:
+    return check.code in _FOLLOW_LOST_LEADER or bool(check.commands and check.code not in WITHOUT_LEADER)
 
 
 def place(check: Check) -> tuple[int, bool, bool]:

@@ -95,7 +95,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(algorithms.check_signatures(facts.algorithms) if algorithms.has_mldsa_root(facts.bundle["Roots"]) else ()),
         *(algorithms.check_bundle_form(facts.algorithms) if facts.algorithms else ()),
     ]
-    return Judgement(with_causes(checks), _unread(facts), bool(facts.settings.get("DevMode")))
+    return Judgement(with_causes(checks, is_led=facts.is_led), _unread(facts), bool(facts.settings.get("DevMode")))
 
 
 def _for_leader(facts: Facts) -> Remedy | None:
@@ -134,7 +134,7 @@ def _check_holders(facts: Facts) -> list[Check]:
     return [
         *holders.check_holders(facts.holders, facts.now),
         *holders.check_blockers(facts.holders),
-        holders.check_revocation(facts.holders, settle=SETTLE, pause=PAUSE),
+        *([holders.check_revocation(facts.holders, settle=SETTLE, pause=PAUSE)] if facts.is_led else []),
     ]
 
 
