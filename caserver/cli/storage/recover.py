@@ -167,7 +167,7 @@ def _described(exported: Export) -> str:
 
 
 def _report(parsed: Parsed, config: AgentConfig, plan: Import, *, changed: bool) -> None:
-    if not plan.is_majority:
+    if changed and not plan.is_majority:
         total = len(plan.chosen.members)
         complain(
             f"WARNING: there are exports of only {total - len(plan.missing)} of the {total} old servers. Changes "

@@ -38,8 +38,9 @@ READ_WITHIN = 5.0  # seconds; a hanging disk must not stop a start
 RETRY = 0.25  # seconds between two attempts to confirm the state
 _TRIED = 3  # newest files of a series; that of another cluster has none that counts
 _REMEDY = (
-    "If other servers run with the current data, move data_dir away and start with -rejoin. Otherwise move it away "
-    "on all servers, and restore the newest backup: `caserver help restore`"
+    "If a majority of the servers has the current data, move data_dir away and start with -rejoin. If fewer have it, "
+    "follow `caserver help lost-majority`. Only if none has it, move data_dir away on all servers, and restore the newest "
+    "backup: `caserver help restore`"
 )
 
 OwnBackups = Mapping[str, Backup]  # the newest one by ``ca_name``

@@ -295,7 +295,8 @@ class Members:
             found = "holds no log" if self.origin == FIRST_INDEX else "holds an import and no later entry"
             raise Corrupt(
                 f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server: "
-                "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back"
+                "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back. "
+                "Only if most servers have lost their data, follow `caserver help lost-majority` instead"
                 + ("" if self.origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
         if self.others and all(self.peers[each].stage in WITHOUT_ENTRIES for each in self.others):

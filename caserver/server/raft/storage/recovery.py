@@ -76,7 +76,7 @@ class Export:
         try:
             return msgspec.convert(keys.decode(content, version=FORMAT, first_remedy=_NO_MAC), cls)
         except ValueError as exc:
-            raise Corrupt(f"the export cannot be read: {exc}") from exc
+            raise Corrupt(f"the export cannot be read: {exc}; give a file that `recover export` has written") from exc
 
 
 def export(disk: Disk, machine: StateMachine[Any, Any, Any], keys: StorageKeys) -> Export:
