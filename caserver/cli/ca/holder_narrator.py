@@ -110,10 +110,10 @@ class WaitNarrator:
             return
         self._lines[is_failing] += 1
         names = first_few([_title(holder) for holder in holders], _HOLDERS_NAMED)
-        line = f"Waiting for {f'each of {names}' if holders[1:] else names}: {first['Problem']}"
+        line = f"Waiting for {names}{'. For each one' if holders[1:] else ''}: {first['Problem']}"
         if first["DueAt"]:
             last = max(holder["DueAt"] or "" for holder in holders)
-            line += f", {'until' if first['Reason'] == 'Loading' else 'by' if holders[1:] else 'at'} {last}"
+            line += f", until {last}" if first["Reason"] == "Loading" else f"; that should end by {last}"
             self._plans.add((step, first["Reason"]))
             self._tell(f"{line}.")
         else:

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 _REPEATED = (
-    "This run has revoked nothing new, so leaves under the new root still work. If they were stolen, too, run the\n"
-    "command once more. The revocation that an earlier run began has this result:"
+    " That is the result of an earlier run. This run has revoked nothing new: if a leaf under the new root was stolen, "
+    "run the command once more."
 )
 _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
@@ -77,9 +77,8 @@ class RevocationPrinter:
         if (unverified := _unverified(report)) and not report["RootIDs"]:
             warnings.append(warning(_RESTART.format(counted(unverified, "holder"))))
         end = self.holders.counts(report, Progress.of_revocation(report).skipped)
-        if report.get("IsRepetition") and not report["RootIDs"]:
-            end.append(_REPEATED)
-        end.append(paint(self._headline(report), _colour(report)))
+        repeated = _REPEATED if report.get("IsRepetition") and not report["RootIDs"] else ""
+        end.append(paint(self._headline(report) + repeated, _colour(report)))
         paragraphs = [*self._details(report, retry, told), "\n".join(warnings), "\n".join(end)]
         return "\n" + "\n\n".join(filter(None, paragraphs))
 

@@ -181,7 +181,10 @@ async def test_a_planned_restart_is_waited_for_and_shown(fleet, due_in, force):
     report, seconds = await timed(fleet, {"host": "web-1"}, force=force)
 
     assert (report["RootIDs"], report["Behind"], due_in - 1 < seconds < due_in + 2) == ([], [], True)
-    assert any("etcd on host etcd-1: its command waits for its time, at 2026-11-23T12:0" in each for each in fleet.told)
+    assert any(
+        "etcd on host etcd-1: its command waits for its time; that should end by 2026-11-23T12:0" in each
+        for each in fleet.told
+    )
 
 
 @pytest.mark.slow

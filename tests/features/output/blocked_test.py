@@ -33,7 +33,7 @@ async def test_hosts_that_fail_during_the_wait_share_one_line_and_one_remedy(com
 
     (line,) = (line for line in printed.splitlines() if "db-" in line)
     assert (code, noise(printed, OPEN)) == (1, []), printed
-    assert line.startswith("Waiting for each of db on host db-1, db on host db-2, db on host db-3: ")
+    assert line.startswith("Waiting for db on host db-1, db on host db-2, db on host db-3. For each one: ")
     assert "-force" not in printed.partition("After the repair")[0]
 
 

@@ -46,7 +46,7 @@ async def test_only_the_first_repetition_gets_the_result(fleet, query):
     result = await watch(fleet, query)
 
     assert (result["RootIDs"], (await replacement.renew()).status) == ([], 200)
-    assert "This run has revoked nothing new" in FROZEN.result(result, Retry())
+    assert "This run has revoked nothing new" in FROZEN.result(result, Retry()).splitlines()[-1]
     assert (await fleet.finish(**query))["RootIDs"]
 
 
