@@ -16,8 +16,9 @@ from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.printers.lists import Listing, show_list
-from caserver.cli.printers.output import complain, format_flag, say, server_now
+from caserver.cli.printers.output import complain, format_flag, server_now
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.printer import printer
 from caserver.client import Answer
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ErrorCode
@@ -102,10 +103,13 @@ class ACL:
             show_data(self.parsed, {"ID": name, "Deleted": not is_missing}, lambda _: text)
 
     def show(self, document: AnswerT, as_text: Callable[[AnswerT, bool], str], *, done: str = "") -> None:
-        """Print a document; text output begins with the line ``done``. ``as_text`` also gets the flag -meta."""
-        if done and self.parsed.text("format") != "json":
-            say(done)
-        show_data(self.parsed, document, lambda found: as_text(found, self.parsed.switch("meta")) + "\n")
+        """Print a document; text output also has the result ``done``. ``as_text`` also gets the flag -meta."""
+
+        def text(found: AnswerT) -> str:
+            details = as_text(found, self.parsed.switch("meta")) + "\n"
+            return printer().with_result(details, done, was_first=True) if done else details
+
+        show_data(self.parsed, document, text)
 
     def show_list(
         self, items: AnswerT, long: Callable[[AnswerT, bool], str], short: Callable[[AnswerT], Listing]

@@ -14,6 +14,7 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.printers.output import format_flag, table, warn
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.printer import printer
 from caserver.pki import cloud_limits
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ def _enable(parsed: Parsed, environ: Mapping[str, str]) -> None:
         change["RotationPeriod"] = parsed.text("rotation-period")
     if "url" in parsed.given and not url:  # perhaps an empty variable of a script
         raise UsageError(f"-url is empty; to remove the URL, give -url={_NONE}")
-    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER, body=change))
+    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER, body=change), "JWT-SVIDs are on.")
 
 
 def _algorithm(given: str) -> Literal["ES256", "RS256"]:
@@ -77,16 +78,20 @@ def _disable(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> None:
     query = {"force": "true"} if parsed.switch("force") else {}
-    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER_ROTATE, query=query))
+    _report(
+        parsed,
+        API(parsed, environ).ask(_CHANGE, routes.PUT_CA_JWT_ISSUER_ROTATE, query=query),
+        "The next key now signs.",
+    )
 
 
 def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
     _report(parsed, API(parsed, environ).ask(Action("read the issuer"), routes.GET_CA_JWT_ISSUER))
 
 
-def _report(parsed: Parsed, issuer: Issuer) -> None:
+def _report(parsed: Parsed, issuer: Issuer, result: str = "") -> None:
     warn(issuer["Warnings"])
-    show_data(parsed, issuer, _text)
+    show_data(parsed, issuer, lambda found: printer().with_result(_text(found), result) if result else _text(found))
 
 
 def _text(issuer: Issuer) -> str:

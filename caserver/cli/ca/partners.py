@@ -17,6 +17,7 @@ from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.printers.output import as_json, format_flag, say, server_now, table, warn
 from caserver.cli.printers.results import show_data
+from caserver.cli.wording.printer import printer
 from caserver.pki import omitted_roots
 
 if TYPE_CHECKING:
@@ -60,7 +61,9 @@ def _add(parsed: Parsed, environ: Mapping[str, str]) -> None:
         document["String"] = text_of(word[1:], "file") if word.startswith("@") else word
     document["Services"] = _services(parsed)
     document["Replace"] = parsed.switch("replace")
-    _report(parsed, API(parsed, environ).ask(Action("add the partner"), routes.PUT_CA_PARTNERS, body=document))
+    _report(
+        parsed, API(parsed, environ).ask(Action("add the partner"), routes.PUT_CA_PARTNERS, body=document), _added_text
+    )
 
 
 def _source(parsed: Parsed) -> PartnerRequest:
@@ -159,6 +162,10 @@ def _report(
 ) -> None:
     warn(result["Warnings"])
     show_data(parsed, result, lambda found: text(found["Partner"]) if "Partner" in found else "Partner removed.")
+
+
+def _added_text(partner: Partner) -> str:
+    return printer().with_result(_text([partner]), f"{partner['TrustDomain']} is now a partner.")
 
 
 def _services_text(partner: Partner) -> str:

@@ -44,6 +44,9 @@ class FrozenPrinter(Printer):
     def data(self, text: str) -> str:
         return text
 
+    def with_result(self, details: str, result: str, *, was_first: bool = False) -> str:
+        return f"{result}\n{details}" if was_first else details
+
 
 class KeptNamePrinter(FrozenPrinter):
     """For a name that was always short, such as `init`. A terminal gets colour."""

@@ -83,7 +83,7 @@ def import_secrets(parsed: Parsed, environ: Mapping[str, str]) -> None:
         raise CommandFailed(f"Cannot import the secret: {worded(exc)}; correct that, and run this again") from exc
     for key in secrets.dead:
         complain(f"Warning: key {key} in {folder.former.path} does not open; {folder.remedy(folder.former)}")
-    narrate(parsed, f"The secret in {folder.directory} opens, and fits the cluster.\n{NEW_COPY}")
+    narrate(parsed, f"{NEW_COPY}\nThe secret in {folder.directory} opens, and fits the cluster.")
     former = [key for key in secrets.plain if key not in held]
     conclude(parsed, {"Keys": held, "FormerKeys": former, "UnopenedKeys": secrets.dead})
 

@@ -252,7 +252,6 @@ def _report(
 ) -> None:
     names = ", ".join(str(each.path) for each in files)
     if seals:
-        narrate(parsed, f"Sealed {names}." + " The server has opened it." * reloads)
         if all(is_sealed(line) for lines in before for line in lines):
             others = "on every server" if parsed.text("dir") else "on every server, and with -dir for your folder"
             narrate(parsed, f"Keep the old sealing key until you have run this {others}.")
@@ -264,6 +263,7 @@ def _report(
                 "A secret that was plain may survive on the disk. When all is sealed, replace it with `caserver secret change`.\n"
                 "Then run `caserver rotate`, because that secret also opens the key of the present root CA.",
             )
+        narrate(parsed, f"Sealed {names}." + " The server has opened it." * reloads)
     else:
         narrate(parsed, f"Stored the plain secret in {names}.")
         narrate(parsed, "Now remove cluster_secret_seal from the settings." + " Then reload the server." * reloads)

@@ -53,6 +53,10 @@ class Printer:
         """Return the text of a document as it is printed: without empty lines at its end."""
         return text.rstrip("\n")
 
+    def with_result(self, details: str, result: str, *, was_first: bool = False) -> str:
+        """Return the output of a change, with the result last. Released spellings have it first, or not at all."""
+        return "\n\n".join((details.rstrip("\n"), result))
+
 
 def _progress(error: ClientError) -> tuple[bool, ...]:
     """Return whether an attempt got an answer, a connection, or a handshake."""

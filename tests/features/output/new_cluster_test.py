@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from caserver.cli.manual.overview import group_help
+from tests.testkit.builders.company import Company
 from tests.testkit.cli.init_folders import PORTS, sourced
 from tests.testkit.cli.installing import System
 from tests.testkit.judges.output import noise
@@ -46,6 +47,10 @@ STORIES = {
         "hosts delete db-1 -> Deleted",
         "hosts delete api-1 -> Deleted",
         f"tokens create -accessor={TOKEN} -service-identity=web",
+        f"tokens update {TOKEN} -description=Shop -> Token updated",
+        f"tokens clone {TOKEN} -> Token cloned",
+        "policies create readers -rules='acl = \"read\"'",
+        "policies update readers -description=Readers -> Policy updated",
         f"revoke -accessor-id={TOKEN} -> Revoked",
     ],
     "settings": [
@@ -53,8 +58,12 @@ STORIES = {
         "config set LeafDNSNames={service}.mesh LeafCommonName={service}.mesh -> Configuration updated!",
         "config set PrivateKeyBits=384 -> Configuration updated!",
         "apply mesh.hcl -> Applied",
-        "jwt-issuer enable",
+        "jwt-issuer enable -> JWT-SVIDs are on.",
+        "jwt-issuer rotate -force -> The next key now signs.",
         "jwt-issuer disable",
+    ],
+    "partners": [
+        "partners add -service=web -profile=file -trust-domain=eu.example -bundle=eu.pem -> eu.example is now a partner.",
     ],
     "rotation": [
         "rotate -dry-run -> This is a dry run",
@@ -104,6 +113,7 @@ async def test_a_new_cluster_prints_no_noise(story, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("mesh.hcl").write_text('service "mail" { dns_names = ["mail.example"] }')  # noqa: ASYNC240 - one line
     async with simulated(tmp_path) as place:
+        Path("eu.pem").write_text(Company.root(place.clock.now()).pem)  # noqa: ASYNC240 - as above
         for line in STORIES[story]:
             command, _, result = line.partition(" -> ")
             printed = await place.run(f"caserver {command}")

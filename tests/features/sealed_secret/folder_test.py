@@ -121,13 +121,14 @@ def test_a_secret_that_the_servers_have_only_learned_is_not_needed(shell):
     ],
     ids=range(5),
 )
-def test_an_import_repairs_each_failure(shell, damage, says):
+def test_an_import_repairs_each_failure(shell, damage, says, capsys):
     damage(shell)
     (failure,) = shell.failures()
     assert says in failure
 
     assert shell.imports(shell.secret, FORMER) == 0
 
+    assert capsys.readouterr().out.endswith("opens, and fits the cluster.\n")
     assert [check.remedy for check in shell.checks()] == [""]
     assert shell.file("ca1/cluster_secret").read() == [shell.secret]
     assert not leaks(files_in(shell.folder), shell.secret, FORMER)
