@@ -138,9 +138,18 @@ class HostLogin:
                 return answer
         try:
             return proofs.send(stored, token if stored.is_for(token) else "")  # a restore may have undone the join
-        except UnknownHost:
+        except UnknownHost as exc:
             self._spent = ""
+            exc.args = (f"{exc}; {self._how_to_return()}",)
             raise
+
+    def _how_to_return(self) -> str:
+        """The servers give an unknown key no reason. But this host has a key, so it has probably joined before."""
+        if self._token_file:
+            step = f"put a new join token of `caserver invite` into {self._token_file}"
+        else:
+            step = "save a new join string of `caserver invite` in a file, and start the agent with -join-file"
+        return f"if this host was deleted or lost in a restore, and should join again, {step}"
 
     def _token(self) -> str:
         return _text(self._token_file, missing="") if self._token_file else ""

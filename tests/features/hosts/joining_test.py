@@ -1,20 +1,24 @@
 """A host joins a real leader with a join string."""
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 
 import pytest
 import pytest_asyncio
 from msgspec.structs import replace
+from structlog.testing import capture_logs
 
-from caserver.client import ClientError
+from caserver.client import Client, ClientError, ClientSettings
+from caserver.client.runtime import Runtime
 from caserver.client.state_file import write_state
 from caserver.common.environment import SystemEntropy
 from caserver.host.workload import joining
-from caserver.host.workload.access import ClocksDiffer, leaf_hashes
+from caserver.host.workload.access import ClocksDiffer, credentials_of, leaf_hashes
 from caserver.pki.tls import server_context
 from caserver.server.api.serving.server import ApiServer, Listener
 from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.api.hosts import hosts
+from tests.testkit.api.logging_in import REFUSED
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.host.identity_files import KNOWN
 from tests.testkit.host.joining import ROOTS, Machine, answering, invitation
@@ -46,6 +50,27 @@ async def test_a_join_string_is_applied_once_even_after_later_ones(world, machin
 
     assert (machine.access.servers, files_in(machine.state)) == (("https://ca2:8501",), stored)
     assert not leaks(stored, *(each.secret.reveal() for each in strings))
+
+
+async def test_both_logs_say_how_a_deleted_host_returns(world, machine):
+    def log_in():
+        access = joining.joined_access(machine.settings().access, machine.state)
+        call = Client(ClientSettings(address=machine.servers[0])).call
+        return credentials_of(access, call, Runtime(clock=world.clock)).token()
+
+    await machine.join(await invitation(world))
+    (host,) = await hosts(world)
+    assert (await world.fetch("DELETE", f"/v1/acl/host/{host['ID']}", {"X-Consul-Token": MASTER})).status == 200
+
+    with capture_logs() as logs, pytest.raises(ClientError, match=r"if this host was deleted.*-join-file") as refusal:
+        await asyncio.to_thread(log_in)
+
+    assert refusal.value.text == REFUSED  # the server tells the caller nothing
+    (denied,) = [each for each in logs if each["event"] == "access denied"]
+    assert "the key belongs to a deleted host; only if " in denied["reason"]
+    assert "-join-file" in denied["reason"]
+    assert await machine.join(await invitation(world))
+    assert await asyncio.to_thread(log_in)
 
 
 async def test_a_string_must_allow_every_service_or_its_proxy(world, machine):

@@ -46,7 +46,7 @@ from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.host_ends import end_after_login
 from caserver.server.state.machine.join_groups import member_of
 from caserver.server.state.machine.name_bars import bar_on_name, has_lasting_name, is_in_use
-from caserver.server.state.machine.removals import key_conflict
+from caserver.server.state.machine.removals import is_deleted_key, key_conflict
 from caserver.server.state.stored.acl import ACLState, ServiceIdentity, Token
 from caserver.server.state.stored.commands import ACLCommand, DeleteHost, DeleteToken, EnsureHost, SetHost
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL, PRESENCE_LEVEL
@@ -236,7 +236,7 @@ class Hosts:
                 self._told = {each for each in self._told if each in hosts} | {waiting.credential}
                 raise PermissionDenied(f"{DENIED}: {conflict}; {_NEW_KEY}")
         if known is None:
-            raise NotVerified("the host is unknown, and its join token is missing, used or expired")
+            raise NotVerified(_why_unknown(state, credential))
         if proved_at <= (used := _used_until(state.acl, known, now)):
             raise Untimely("the host has sent a later proof before", max(now, used + 1))
         return known
@@ -249,6 +249,17 @@ class Hosts:
         if host.principal:
             require_room_for_bar(state, "delete this host with -rejoin, or first readmit machines that no longer exist")
         return DeleteHost(caller.request_id, self._writes.now, request.host_id)
+
+
+def _why_unknown(state: CAState, credential: bytes) -> str:
+    """Return the reason for the log. Refusals are counted by their reason, so it has nothing that a caller can choose."""
+    cause = "the host is unknown, and its join token is missing, used or expired"
+    if is_deleted_key(state, credential):
+        cause = "the key belongs to a deleted host"
+    return (
+        f"{cause}; only if the machine at this source is yours and was not stolen, stop its agent, or let it join again: "
+        "start the agent with -join-file and a new join string of `caserver invite`"
+    )
 
 
 def _ensurable(state: CAState, name: str) -> Host | None:

@@ -189,10 +189,15 @@ def note_deleted_token(state: CAState, token: Token) -> CAState:
     return with_initial(state, token.secret_hash) if token.description == INITIAL_DESCRIPTION else state
 
 
+def is_deleted_key(state: CAState, credential: bytes) -> bool:
+    """Return whether a key is among the remembered keys of deleted hosts."""
+    return credential in (removals_of(state).host_keys or ())
+
+
 def key_conflict(state: CAState, credential: bytes, host: Host) -> str:
     """Return why a key must not join as this host; empty if it may."""
     if (known := state.acl.hosts.get(credential)) is None:
-        return "the key belongs to a deleted host" if credential in (removals_of(state).host_keys or ()) else ""
+        return "the key belongs to a deleted host" if is_deleted_key(state, credential) else ""
     is_same = _identities(known) == _identities(host)
     return "" if is_same else f"the key belongs to host {known.id}, which has other services or names"
 
