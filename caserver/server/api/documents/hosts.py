@@ -192,7 +192,7 @@ class HostsStatus(Document, frozen=True):
 
     time: Annotated[datetime, Meta(description="By the clock of this server.")]
     joined: Annotated[Count, Meta(description="Without the hosts that have shut down.")]
-    join_tokens: Count
+    join_tokens: Annotated[Count, Meta(description="Those with which a host can still join.")]
     shared: Annotated[Count, Meta(description="Hosts whose key several machines use.")]
     silent: Annotated[Count, Meta(description="Hosts without a login for an hour.")]
     missing_since_restore: Annotated[Count, Meta(description="Hosts without a contact since the latest restore.")]

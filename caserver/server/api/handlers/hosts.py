@@ -184,7 +184,7 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
     return HostsStatus(
         time=instant(now),
         joined=counts["joined"],
-        join_tokens=sum(each.expires_at is not None for each in acl.hosts.values()),
+        join_tokens=sum(each.expires_at is not None and each.expires_at > now for each in acl.hosts.values()),
         shared=counts["shared"],
         silent=counts["silent"],
         missing_since_restore=counts["missing"],
