@@ -9,6 +9,7 @@ from math import inf
 from typing import TYPE_CHECKING
 
 from caserver.common.former_sentences.health import read_details
+from caserver.common.host_times import SILENT_AFTER
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
@@ -266,19 +267,40 @@ def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Chec
         found.append(
             ("HostsMissing", f"{status['MissingSinceRestore']} of {total} have not logged in since the restore")
         )
-    found += _hosts_out_of_contact(status, has_presence=has_presence)
-    return [finding(code, "hosts", result) for code, result in found] or [Check("hosts", _host_counts(status))]
+    checks = [finding(code, "hosts", result) for code, result in found]
+    checks += _hosts_out_of_contact(status, has_presence=has_presence)
+    return checks or [Check("hosts", _host_counts(status))]
 
 
-def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterator[tuple[str, str]]:
+def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterator[Check]:
     total = status["Joined"]
     if away := status.get("Away"):
         hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
-        yield "HostsAway", f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
+        text = f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
+        yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away, "start the workload agent of {}"))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
-        yield "HostsSilent", f"{status['Silent']} of {total} have not logged in for an hour"
+        silent = status["Silent"]
+        hosts = [host for host in status["Hosts"] if _is_silent(host, status)]
+        remedy = _return_or_delete(hosts, silent, "check that the agent of {} runs and reaches the servers")
+        yield finding("HostsSilent", "hosts", f"{silent} of {total} have not logged in for an hour", remedy)
     elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
-        yield "HostsAway", f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
+        text = f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
+        yield finding("HostsAway", "hosts", text)
+
+
+def _is_silent(host: HostAnswer, status: HostsStatus) -> bool:
+    if not (last := host.get("LastProofTime")) or "Time" not in status:
+        return False
+    return (datetime.fromisoformat(status["Time"]) - datetime.fromisoformat(last)).total_seconds() > SILENT_AFTER
+
+
+def _return_or_delete(hosts: list[HostAnswer], count: int, repair: str) -> Remedy | None:
+    """Return the remedy with the name of the host, if it is only one and the status lists it."""
+    if not count == len(hosts) == 1:
+        return None
+    name = hosts[0].get("Name") or hosts[0]["ID"]
+    remedy = outside(repair.format(name)).otherwise(runbook("host-problem"))
+    return remedy.otherwise(run("hosts delete", name), "only if the host no longer exists or has no service to run")
 
 
 def _host_counts(status: HostsStatus) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from caserver.common.text.quoting import printable
 from caserver.pki.effect_report import Obstacle
-from caserver.remedies import Remedy, outside, run
+from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind, read_holder
 from caserver.server.holders.pods import RESTARTED
@@ -62,6 +62,7 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Reason.DELIVERED: _UNSEEN,
 }
 _ABSENT = frozenset({Reason.SILENT, Reason.NO_NEW_LEAF, Reason.ENDED, Reason.AWAY})
+_NOTICED = 60  # seconds after which a stopped agent no longer counts as connected, and can be dismissed
 _LOST = "a restore has dropped its host, so its agent cannot log in"
 _JOIN = outside(
     "join the machine again, unless it is gone: create a join string for all its services with `caserver invite`, and give "
@@ -86,10 +87,27 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
         )
     elif finding.reason == Reason.DENIED:
         allow = run("services allow --" if finding.service.startswith("-") else "services allow", finding.service)
+        remedy = _end_of_service(finding, host, remedy)
         remedy = remedy.otherwise(allow, "only if the service may run again")
     elif finding.reason == Reason.NO_GRANT and finding.host_id:
+        remedy = _end_of_service(finding, host, remedy)
         remedy = remedy.otherwise(_grant(finding, host), "only if the host may have this service")
     return problem, remedy
+
+
+def _end_of_service(finding: FullFinding, host: Host | None, removal: Remedy) -> Remedy:
+    """An agent refuses to start without a service, so its last service ends only together with the holder."""
+    if finding.is_secret or not (finding.host_id or finding.presence):  # a Secret or a pod has no agent
+        return removal
+    if finding.host_id:
+        end = run("hosts delete", (host and host.name) or finding.host_id)
+    else:
+        end = wait(_NOTICED, until="the servers show it as away").then(
+            run("holders dismiss", printable(finding.holder))
+        )
+    if host and set(host.services) == {finding.service}:
+        return outside("stop its agent, because the host has no other service").then(end)
+    return removal.otherwise(outside("stop the agent").then(end), "if the agent has no other service")
 
 
 def _grant(finding: FullFinding, host: Host | None) -> Remedy:

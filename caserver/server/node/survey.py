@@ -258,7 +258,7 @@ class Surveyor:
         count = kept.count
         if kept.occasion != self._occasion() or not count.holds(self._clock.monotonic()):
             return False
-        count.is_urgent = count.is_urgent or self._has_lost_grant(kept)
+        count.is_urgent = count.is_urgent or self._is_outdated_by_edit(kept)
         await in_turns(self._clock, count.following(self._log.state, self._receipts))
         if kept.had_followers and not count.has_followers:  # only a census may say that all have moved
             return False
@@ -269,12 +269,17 @@ class Surveyor:
             self.edition += 1
         return count.holds(self._clock.monotonic())
 
-    def _has_lost_grant(self, kept: _Kept) -> bool:
-        """Return whether a host reports on a service that an operator has just taken from it. Logins are no edits."""
+    def _is_outdated_by_edit(self, kept: _Kept) -> bool:
+        """Return whether an operator has just deleted a host that blocks, or taken a reported service from a host.
+
+        Logins are no edits.
+        """
         state = self._log.state
         if state.edits is kept.edits:
             return False
         kept.edits = state.edits
+        if any(each.host_id and not state.acl.host(each.host_id) for each in kept.survey.evidence.blockers):
+            return True
         served = ((host_id, service) for host_id, reports in self._reports.items() for service, _ in reports)
         return any(lacks_service(state, service, Holder(Kind.HOST, host_id)) for host_id, service in served)
 

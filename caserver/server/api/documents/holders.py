@@ -100,6 +100,11 @@ class Straggler(Document, frozen=True):
         )
 
     @classmethod
+    def each_of(cls, acl: ACLState, findings: Iterable[Finding]) -> tuple[Straggler, ...]:
+        """Build the documents of these findings, without risks."""
+        return tuple(cls.of(each, host=acl.host(each.host_id)) for each in findings)
+
+    @classmethod
     def all_of(cls, survey: Survey, acl: ACLState, findings: Iterable[FullFinding]) -> tuple[Straggler, ...]:
         """Build the documents of these findings, with their risks."""
         return tuple(cls.of(each, survey.risks.get(each), acl.host(each.host_id)) for each in findings)
@@ -113,9 +118,9 @@ class HolderGroup(Document, frozen=True):
     named: Annotated[tuple[Straggler, ...], Meta(description=f"The first {NAMED_MAX}; failing ones come first.")]
 
     @staticmethod
-    def of(group: Group) -> HolderGroup:
+    def of(group: Group, acl: ACLState) -> HolderGroup:
         """Build the document."""
-        return HolderGroup(group.total, group.vanished, tuple(map(Straggler.of, group.named)))
+        return HolderGroup(group.total, group.vanished, Straggler.each_of(acl, group.named))
 
 
 class Blockers(HolderGroup, frozen=True):
@@ -126,9 +131,9 @@ class Blockers(HolderGroup, frozen=True):
     unsure: Annotated[Count, Meta(description="Holders whose presence is unknown, so that they may block.")]
 
     @classmethod
-    def with_doubts(cls, group: Group, unknown: str, unsure: int) -> Blockers:
+    def with_doubts(cls, group: Group, acl: ACLState, unknown: str, unsure: int) -> Blockers:
         """Build the document."""
-        return cls(**asdict(HolderGroup.of(group)), skippable=group.skippable, unknown=unknown, unsure=unsure)
+        return cls(**asdict(HolderGroup.of(group, acl)), skippable=group.skippable, unknown=unknown, unsure=unsure)
 
 
 Unverified = Annotated[HolderGroup, Meta(description="Nothing waits for them, but nobody has seen their roots.")]

@@ -154,10 +154,12 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         reissue_seconds=ceil(max(0.0, timing.window - timing.waited)) if evidence.moving else 0,
         due_seconds=evidence.due_seconds(timing.now),
         revocation=RevocationWaits.of(waits) if waits else None,
-        blockers=Blockers.with_doubts(Group.of(evidence.blockers), found.census.next_doubt(), evidence.unsure),
-        away=HolderGroup.of(Group.of(evidence.away)),
-        unverified=HolderGroup.of(Group.of(evidence.unverified)),
-        cut_off=HolderGroup.of(Group.of(evidence.cut_off)),
+        blockers=Blockers.with_doubts(
+            Group.of(evidence.blockers), state.acl, found.census.next_doubt(), evidence.unsure
+        ),
+        away=HolderGroup.of(Group.of(evidence.away), state.acl),
+        unverified=HolderGroup.of(Group.of(evidence.unverified), state.acl),
+        cut_off=HolderGroup.of(Group.of(evidence.cut_off), state.acl),
         verified=evidence.verified,
         gone=len(found.census.gone),
         awaited=len(awaited),
@@ -181,4 +183,4 @@ async def dismiss(node: NodeView, call: Call) -> Reply:
     request = DismissHolders(name, dry_run=options.flag("plan"))
     answer = await node.leader.execute(call.writer(node, request), request)
     await reached(node, answer.index)
-    return json_reply(node, call, HolderGroup.of(answer.holders))
+    return json_reply(node, call, HolderGroup.of(answer.holders, node.log.state.acl))

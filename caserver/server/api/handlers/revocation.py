@@ -33,6 +33,7 @@ from caserver.server.holders.reported import RevocationStep, takes_reports
 from caserver.server.operations.ca import ReadRevocation, RevocationReport, Revoke
 from caserver.server.operations.revocation import Details, Orders
 from caserver.server.replication.levels import require_level
+from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.holders import SETTLE_MAX
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState, Stolen
@@ -125,23 +126,23 @@ class RevocationStatus(Document, frozen=True):
         )
         if found := report.confirmations:
             members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}
-            document = replace(document, behind=tuple(map(Straggler.of, members.pop("findings"))), **members)
-        return _with_details(document, report.details) if report.details else document
+            document = replace(document, behind=Straggler.each_of(state.acl, members.pop("findings")), **members)
+        return _with_details(document, report.details, state.acl) if report.details else document
 
 
-def _with_details(document: RevocationStatus, details: Details) -> RevocationStatus:
+def _with_details(document: RevocationStatus, details: Details, acl: ACLState) -> RevocationStatus:
     return replace(
         document,
-        behind=tuple(map(Straggler.of, details.behind)),
+        behind=Straggler.each_of(acl, details.behind),
         finishes=details.finishes,
         on_hold=details.is_held,
         settle_seconds=details.settle,
         fault=details.fault,
         waits=tuple(RevocationWait(**asdict(wait)) for wait in details.waits),
-        blockers=Blockers.with_doubts(details.blockers, details.unknown, details.unsure),
-        skipped=HolderGroup.of(details.skipped),
-        unverified=HolderGroup.of(details.unverified),
-        cut_off=HolderGroup.of(details.cut_off),
+        blockers=Blockers.with_doubts(details.blockers, acl, details.unknown, details.unsure),
+        skipped=HolderGroup.of(details.skipped, acl),
+        unverified=HolderGroup.of(details.unverified, acl),
+        cut_off=HolderGroup.of(details.cut_off, acl),
         verified=details.verified,
         gone=details.gone,
         is_repetition=details.is_repetition,

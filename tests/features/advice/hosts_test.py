@@ -1,0 +1,88 @@
+"""Hosts whose last service ends, and hosts that are out of contact. An agent cannot run without a service."""
+
+import pytest
+
+from caserver.health.cluster import check_hosts
+from tests.features.advice.hands import STARTS_AGENT, hands_at
+from tests.testkit.cli.scripted_answers import host
+from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
+
+REMOVES = "remove the service"
+
+
+def stopping(agent):
+    return Hand(r"stop (its|the) agent", lambda: setattr(agent, "is_running", False))
+
+
+@pytest.mark.quick(cases=1)
+@pytest.mark.parametrize("look", [STATUS, DOCTOR])
+async def test_the_only_service_of_a_host_is_denied(place, look):
+    db = await place.fleet.checked("db-1", "db")
+    await place.run("caserver services deny db")
+    await place.wait(10)
+    operator = Operator(place, stopping(db), wrong(REMOVES), wrong(STARTS_AGENT))
+
+    await operator.repair(look)
+
+    assert operator.typed == ["caserver hosts delete db-1"]
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [["hosts update db-1 -service=metrics"], ["hosts update db-1 -service=db -service=metrics", "services deny db"]],
+    ids=["lost grant", "further grant"],
+)
+async def test_the_only_service_of_an_agent_ends(place, changes):
+    db = await place.fleet.checked("db-1", "db")
+    for change in changes:
+        await place.run(f"caserver {change}")
+    await place.wait(10)
+    operator = Operator(place, stopping(db), wrong(REMOVES), facts=["agent has no other service"])
+
+    await operator.repair()
+
+    assert operator.typed == ["caserver hosts delete db-1"]
+
+
+async def test_the_only_service_of_an_agent_with_a_token_is_denied(place):
+    db = await place.fleet.reporting(await place.fleet.token("db"))
+    await place.run("caserver services deny db")
+    await place.wait(10)
+
+    await Operator(place, stopping(db), wrong(REMOVES), facts=["agent has no other service"]).repair()
+
+
+@pytest.mark.parametrize("is_needed", [True, False])
+async def test_one_host_is_away(place, is_needed):
+    db = await place.fleet.checked("db-1", "db")
+    await place.fleet.stop(db)
+    checks = await place.type(["doctor"])
+    operator = Operator(place, *hands_at(db), facts=[] if is_needed else ["no longer exists|gone for good"])
+
+    await operator.repair()
+
+    assert "has no service to run, run: caserver hosts delete db-1" in checks.text
+    assert db.is_running == is_needed
+
+
+@pytest.mark.parametrize(("silent", "command"), [(1, "caserver hosts delete off"), (2, "")])
+def test_only_a_single_silent_host_is_named(silent, command):
+    hosts = [
+        host("1", "db", LastProofTime="2026-11-23T11:50:00Z"),
+        host("2", "off", LastProofTime="2026-11-23T10:00:00Z"),
+    ]
+    status = {"Time": "2026-11-23T12:00:00Z", "Joined": 3, "Hosts": hosts, "Shared": 0, "MissingSinceRestore": 0}
+
+    (check,) = check_hosts(status | {"Silent": silent})
+
+    assert check.remedy.partition("run: ")[2] == command
+
+
+async def test_status_counts_an_invitation_only_until_it_expires(place):
+    await place.run("caserver invite db-1 -service=db -ttl=1m -out=db-1.join")
+    assert "1 open invitation" in await place.run("caserver status")
+
+    await place.wait(65)
+
+    assert "expired" in await place.run("caserver hosts")
+    assert "invitation" not in await place.run("caserver status")
