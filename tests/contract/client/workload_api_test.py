@@ -129,7 +129,7 @@ async def test_a_refusal_is_explained_and_keeps_the_identities(tmp_path: Path, a
     server = await serving(tmp_path, host)
 
     problem = await asyncio.to_thread(wait_for, "a refusal", lambda: _refusal(api.problem("web")))
-    assert f"no identity for user {os.getuid()}" in problem
+    assert f"refused: no identity for user {os.getuid()}" in problem
     assert api.identities == first
     await server.close()
 
