@@ -17,7 +17,7 @@ from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe_bundle import Owner, own_roots
-from caserver.remedies import outside, run
+from caserver.remedies import outside, run, runbook
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
 from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
@@ -123,7 +123,8 @@ class Refresh:
         if partner.is_from_backup:
             return None if partner.endpoint.urls else stale("its file came from a backup", replace)
         if partner.remote is None and (foreign := _foreign_root(partner.bundle.roots, partner.trust_domain)):
-            return stale(f"its stored bundle {foreign}", replace)
+            again = runbook("partners", to="add the partner again with its endpoint, and the flag -replace")
+            return stale(f"its stored bundle {foreign}", again if partner.endpoint.urls else replace)
         end, now = expires_at(partner), epoch_seconds(self._clock)
         if end is not None and not partner.endpoint.urls and end < now + FILE_NOTICE:
             return stale(f"the roots of its file end at {format_time(end)}", replace)

@@ -65,7 +65,10 @@ def _repair(state: CAState, active: CARoot, now: int) -> Remedy:
     if (former := way_back(state, now)) is not None and former.custody.has_top_key:
         return run("rotate undo")
     # The active root cannot cross-sign, because it is not valid.
-    forced = run("rotate -force-without-cross-signing")
+    forced = run(
+        "rotate -force-without-cross-signing",
+        to="sign again, although services reject new leaves until they have the new root",
+    )
     return (
         forced
         if active.custody.has_top_key

@@ -137,7 +137,7 @@ class VaultSession:
             cause = "has expired"
         elif self.has_use_limit:
             cause = "has used up its requests (num_uses), or was revoked"
-            remedy = self.source.lasting_remedy(self.facts)
+            remedy = self.source.lasting_remedy()
         else:
             cause = "has expired or was revoked, or has lost its policy"
             remedy = remedy.otherwise(outside("restore the policy of the token"), "if Vault refuses a new token, too")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from typing import Any
 
@@ -23,13 +22,12 @@ class TokenFacts(Struct, frozen=True):
     explicit_max_ttl: int = 0  # seconds
     is_from_login: bool = True  # otherwise somebody has run `vault token create`
     namespace: str = ""
-    policies: tuple[str, ...] = ()
 
     @classmethod
     def read(cls, data: Mapping[str, Any]) -> TokenFacts:
         """Read the answer to a lookup or to a login."""
         path = str(data.get("path"))
-        maximum, policies = data.get("explicit_max_ttl"), data.get("policies")
+        maximum = data.get("explicit_max_ttl")
         return cls(
             has_use_limit=bool(data.get("num_uses")),  # -1 after the last use
             has_parent=data.get("orphan") is False,
@@ -38,7 +36,6 @@ class TokenFacts(Struct, frozen=True):
             explicit_max_ttl=maximum if isinstance(maximum, int) else 0,
             is_from_login=not path.startswith(_CREATE_PATH),
             namespace=str(data.get("namespace_path") or "").strip("/"),
-            policies=tuple(map(str, policies)) if isinstance(policies, list) else (),
         )
 
 
@@ -69,14 +66,12 @@ class TokenSource(Struct, frozen=True):
         remedy = outside("save a new token of Vault in the file vault.token").then(run("config set Token=@vault.token"))
         return cls("Token", "the Vault token", remedy, is_shared=True)
 
-    def lasting_remedy(self, facts: TokenFacts | None) -> Remedy:
-        """Return how to replace a token with these ``facts`` by one without limits."""
+    def lasting_remedy(self) -> Remedy:
+        """Return how to replace this token by one without limits."""
         if self.key == "AuthMethod":
             return outside(
                 "set token_num_uses=0 in the role of AuthMethod in Vault; it applies from the next login or restart"
             )
-        facts = facts or TokenFacts()
-        namespace = [f"-namespace={facts.namespace}"] if facts.namespace else []
-        policies = [f"-policy={each}" for each in facts.policies if each != "default"]
-        command = shlex.join(["vault", "token", "create", *namespace, *policies, "-orphan", "-period=72h"])
-        return outside(f"create a token that lasts, with `{command}`").then(self.remedy)
+        # The text can reach a client without a token, so it names no policy.
+        create = "`vault token create -orphan -period=72h` and the flag -policy, which must name only the policy for caserver"
+        return outside(f"create a token that lasts, with {create}").then(self.remedy)

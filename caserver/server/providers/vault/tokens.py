@@ -69,7 +69,7 @@ def change_warnings(session: VaultSession, now: datetime) -> tuple[Note, ...]:
             causes.append(f"cannot be renewed; no leaf can be signed after {format_time(now.timestamp() + lease.ttl)}")
         elif session.facts.lacks_period and not session.facts.explicit_max_ttl:
             causes.append("has no period, so it ends at the max_lease_ttl of Vault, by default after 32 days")
-    name, remedy = session.source.name, session.source.lasting_remedy(session.facts)
+    name, remedy = session.source.name, session.source.lasting_remedy()
     return tuple(Note(NoteCode.VAULT_TOKEN_ENDS, f"{name} {cause}; {remedy}", reason=cause) for cause in causes)
 
 
@@ -108,7 +108,7 @@ class TokenKeeper:
         if not causes:
             return ()
         reason = f"{source.name} {'; it also '.join(causes)}"
-        return (Fault("VaultTokenLimited", reason, source.lasting_remedy(self.session.facts)),)
+        return (Fault("VaultTokenLimited", reason, source.lasting_remedy()),)
 
     @property
     def renews_in(self) -> float:
@@ -190,7 +190,7 @@ class TokenKeeper:
 
     def _expiry_remedy(self) -> Remedy:
         session = self.session
-        replace = session.source.lasting_remedy(session.facts)
+        replace = session.source.lasting_remedy()
         if self._refused_renewal and self._refused_renewal.denied:
             line = policy_line("post", RENEW_PATH)
             return outside(f"add this line to the policy of the Vault token: {line}").otherwise(replace)

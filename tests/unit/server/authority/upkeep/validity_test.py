@@ -13,6 +13,11 @@ from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import DAY, active, leading_node, operator_root
 from tests.testkit.rigs.third_provider import CONFIG, accepted_by, with_device
 
+FORCED = (
+    "to sign again, although services reject new leaves until they have the new root, "
+    "run: caserver rotate -force-without-cross-signing"
+)
+
 
 async def jump(node, seconds):
     node.clock.set_wall(seconds)
@@ -38,7 +43,7 @@ async def is_repaired(node):
         (RotateRoot(), "run: caserver rotate undo", UndoRotation()),
         (
             DistrustRoot(root_id=""),
-            "run: caserver rotate -force-without-cross-signing",
+            FORCED,
             RotateRoot(without_cross_signing=True),
         ),
     ],
@@ -63,9 +68,7 @@ async def test_an_intermediate_from_the_future():
 async def test_a_root_from_the_future_at_a_provider():
     async with with_device() as (node, _, _):
         advice = await advice_after(node, node.configure({**CONFIG, "Slot": "two"}, provider="device"))
-        assert advice.startswith(
-            "make a valid root the default issuer of the provider; then run: caserver rotate -force"
-        )
+        assert advice == f"make a valid root the default issuer of the provider; then {FORCED}"
         await node.configure(CONFIG, provider="device", ForceWithoutCrossSigning=True)
         assert await is_repaired(node)
 
