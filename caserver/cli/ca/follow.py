@@ -14,6 +14,7 @@ from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Rotation, holders_of
 from caserver.cli.ca.told import Told
 from caserver.cli.calls.api import API
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.calls.retries import persistently
 from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
 from caserver.cli.frame.waiting import pause
@@ -29,8 +30,8 @@ SKIP_AWAY = Flag(
     takes=Takes.NOTHING,
 )
 TOO_OLD = "-wait needs a server of release 0.4.0; upgrade it, or leave out -wait"
-_GOES_ON = "The rotation goes on; see: caserver status"
-_FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  caserver status -watch"
+_GOES_ON = "The rotation goes on; see: {}"
+_FOLLOW = "Apply the remedies; no further rotation is needed. To follow the holders, run:\n  {}"
 _AGAIN = "caserver holders"  # a repeated `rotate` would replace the root again
 
 
@@ -94,7 +95,9 @@ def follow(
     """
 
     def look() -> Rotation:
-        return Rotation.of(persistently(read, pause, _GOES_ON), skips_away=skips_away)
+        return Rotation.of(
+            persistently(read, pause, _GOES_ON.format(with_own_flags("caserver status"))), skips_away=skips_away
+        )
 
     narrator = WaitNarrator(tell)
     retry = Retry(again)
@@ -123,7 +126,9 @@ def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter, told: Told
     found += told.news(unknown_holders(rotation.answer["Unknown"], "the old root"))
     found = without_repeats(found + left_out(rotation.skipped, rotation.cut_off))
     if not progress.is_complete:
-        found += told.news([_FOLLOW, *skip_advice(rotation.away, retry)])
+        found += told.news(
+            [_FOLLOW.format(with_own_flags("caserver status -watch")), *skip_advice(rotation.away, retry)]
+        )
     unattended = [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(rotation.answer)]
     return "\n" + "\n\n".join(
         filter(None, [*found, "\n".join([*warnings, *unattended]), printer.rotation_summary(rotation)])

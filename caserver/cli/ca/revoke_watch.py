@@ -15,6 +15,7 @@ from caserver.cli.ca.revoke_calls import UNFINISHED, Send
 from caserver.cli.ca.revoke_narrator import Narrator
 from caserver.cli.ca.revoke_notes import removal
 from caserver.cli.ca.revoke_request import finishing
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.calls.retries import persistently, status_of
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import escaped, warning
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 _FORCED = {"force": "true", "step": "withdraw"}  # the leader takes whichever step force allows now
-_GOES_ON = f"The next leader continues the revocation; to watch it, run: {CONTINUE}"
 
 
 class Watch:
@@ -63,7 +63,7 @@ class Watch:
             self._narrator.advise(report)
             wait.pause(Progress.of_revocation(report))
             before = report
-            report = persistently(self._look, self._pause, _GOES_ON)
+            report = persistently(self._look, self._pause, _if_lost())
             self._note(before, report)
             if _stage(report) == _stage(before):
                 wait.note(Progress.of_revocation(report), is_patient=True)
@@ -77,9 +77,9 @@ class Watch:
         """Tell the leader that the command ends, and may be repeated. Return the last report."""
         if report["Undelivered"] and is_withdrawn(report):
             # The operator is about to see the request for a new file, so the next -delivered is no repetition.
-            persistently(partial(self._send, finishing({}, None)), self._pause, _GOES_ON)
+            persistently(partial(self._send, finishing({}, None)), self._pause, _if_lost())
         with suppress(CommandFailed):  # the operator needs the blockers; at worst, a repetition revokes again
-            last = persistently(partial(self._send, {"blocked": "true"}), self._pause, _GOES_ON)
+            last = persistently(partial(self._send, {"blocked": "true"}), self._pause, _if_lost())
             if not last["RootIDs"]:
                 self._note(report, last)
                 return last
@@ -122,3 +122,8 @@ def _needs_only_files(report: RevocationStatus) -> bool:
     """Return whether only the operator can go on, with a further command."""
     files = len(report["Undelivered"])
     return bool(files) and awaited_count(report) <= files and not (report["Waits"] or report["Unknown"])
+
+
+def _if_lost() -> str:
+    """Return the advice for a command that loses the servers."""
+    return f"The next leader continues the revocation; to watch it, run: {with_own_flags(CONTINUE)}"

@@ -14,6 +14,7 @@ from caserver.cli.ca.holders import holders_of
 from caserver.cli.ca.plan_texts import ROTATED, PlanPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
+from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
 from caserver.cli.printers.output import complain, escaped
 
@@ -46,7 +47,7 @@ def _rotate(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) ->
         for line in warnings:
             complain(line)
         if isinstance(exc, KeyboardInterrupt):
-            complain("\nThe rotation goes on. To follow it, run: caserver status -watch")
+            complain(f"\nThe rotation goes on. To follow it, run: {with_own_flags('caserver status -watch')}")
         raise
     return 0 if is_done(holders, skips_away=following.skips_away) else 1
 
