@@ -108,6 +108,7 @@ class Facts:
     login_risks: Sequence[LoginRisk] = ()
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
+    clocks: Mapping[str, float] = field(default_factory=dict)  # server -> seconds ahead of the one that answers
     silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition
     unasked: Sequence[str] = ()  # the same below cluster level 5, if their credentials can differ
     unread: dict[str, Gap] = field(default_factory=dict)  # by subject

@@ -11,7 +11,7 @@ from caserver.health.facts import Facts
 from caserver.health.fault_checks import CA, HERE, check_fault, plain_among_sealed
 from caserver.health.faults import Fault
 from caserver.health.holders import revocation_remedy
-from caserver.pki.checks import Check
+from caserver.pki.checks import SKEW_MAX, Check
 
 CONDITIONS_LEVEL = 5  # from this cluster level on, servers ask each other for their conditions
 REVOKING = "RevocationUnfinished"
@@ -54,13 +54,29 @@ def _of_ca(facts: Facts) -> Iterator[Check]:
                 is_named = other.is_leader or row_of(fault.code).names_server
                 named = fault if is_named else fault._replace(reason=f"on {other.server}: {fault.reason}")
                 yield check_fault(CA, named, other.server, facts)
-    yield from (check_fault(CA, fault, leader, facts) for fault in (*facts.of_state, *_plain_among_sealed(facts)))
+    yield from (
+        check_fault(CA, fault, leader, facts)
+        for fault in (*facts.of_state, *_plain_among_sealed(facts), *_far_from_leader(facts, leader))
+    )
 
 
 def _of_this_server(facts: Facts) -> Iterator[Check]:
     here = facts.conditions[0]
     if not (here.is_leader and facts.is_led):
         yield from (check_fault(HERE, fault, here.server, facts) for fault in here.faults)
+
+
+def _far_from_leader(facts: Facts, leader: str) -> list[Fault]:
+    """Each server compares its clock with the median. So two clocks can be too far apart although no server doubts its own."""
+    doubting = {each.server for each in facts.conditions if any(fault.code == "ClockSkew" for fault in each.faults)}
+    clocks = {facts.conditions[0].server: 0.0, **facts.clocks}
+    if leader in doubting or leader not in clocks:
+        return []
+    return [
+        Fault("ClockSkew", f"the wall clock of the follower {name} differs by {ahead - clocks[leader]:+.0f} s")
+        for name, ahead in sorted(clocks.items())
+        if name not in doubting and abs(ahead - clocks[leader]) > SKEW_MAX.total_seconds()
+    ]
 
 
 def _plain_among_sealed(facts: Facts) -> list[Fault]:

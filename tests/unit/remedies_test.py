@@ -38,3 +38,9 @@ def test_a_later_remedy_of_an_error_replaces_the_former_one():
     error = ProviderUnavailable("Vault is sealed").with_remedy(outside("start it")).with_remedy(outside("unseal it"))
 
     assert (error.bare_detail, error.detail, str(error)) == ("Vault is sealed", *["Vault is sealed; unseal it"] * 2)
+
+
+def test_only_commands_that_call_the_servers_are_listed():
+    remedy = outside("set the clock").then(run("rotate")).otherwise(runbook("restore"))
+
+    assert remedy.commands == ("caserver rotate",)

@@ -4,6 +4,7 @@ from datetime import timedelta
 
 import pytest
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from caserver.cli.frame.waiting import local_time
 from caserver.common.environment import release
@@ -95,3 +96,12 @@ async def test_an_expired_https_certificate_is_not_also_one_that_expires():
         codes = set(await site.of_route())
 
     assert codes & {"CertificateInvalid", "CertificateExpires"} == {"CertificateInvalid"}
+
+
+@pytest.mark.parametrize(("ahead", "found"), [(30.0, {}), (40.0, {"ClockSkew": "failure"})])
+async def test_a_clock_that_is_far_from_the_leaders_fails_although_its_server_trusts_it(ahead, found):
+    async with site_of() as site:
+        raft = site.world.node.raft
+        raft.unhealthy["n3"] = replace((await raft.status()).peers["n3"], clock_ahead=ahead)
+
+        assert await site.of_route() == found

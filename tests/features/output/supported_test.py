@@ -37,6 +37,7 @@ async def test_a_new_subject_names_only_the_hosts_with_an_agent_that_follows_lat
     text = await run("config set -dry-run LeafDNSNames={service}.mesh LeafCommonName={service}.mesh")
 
     assert "Warning: agents before release 0.3.0 follow only at their next renewal; upgrade them on old\n" in text
+    assert "0.3.0" not in await run("config set -dry-run LeafCertTTL=48h")
 
 
 async def test_a_returning_root_names_only_the_hosts_with_an_agent_that_refuses_it(fleet):

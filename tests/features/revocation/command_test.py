@@ -129,11 +129,11 @@ def test_a_pipe_gets_each_line_before_the_next_request(server):
             requests_so_far[bytes(data)] = len(queries(server))
             return len(data)
 
-    server.answers_in_turn(json.dumps(READY | {"Steps": ["Delete it."]}), json.dumps(READY))
+    server.answers_in_turn(json.dumps(READY | {"Warnings": ["mind this"]}), json.dumps(READY))
     with redirect_stdout(io.TextIOWrapper(Pipe())):
         assert revoke(server, "-continue", "-settle=0s") == 0
 
-    assert requests_so_far[b"Done: Delete it.\n"] == 1
+    assert requests_so_far[b"Warning: mind this\n"] == 1
 
 
 def test_leaves_that_stay_valid_are_not_called_refused(server, capsys):

@@ -63,7 +63,7 @@ async def test_a_distrusted_root_is_a_problem_until_it_is_withdrawn(
         command = (await problems(world))["RootDistrusted"].partition("caserver ")[2]
         assert (await world.fetch("GET", "/v1/status/ready")).status == 200
         assert await asyncio.to_thread(main, ["connect", "ca", "doctor"], environ) == 1
-        assert len(re.findall(f"FAIL +CA +RootDistrusted: .*{command}\n", capsys.readouterr().out)) == 1
+        assert len(re.findall(f"FAIL +CA +RootDistrusted: .*\n +-> .*{command}\n", capsys.readouterr().out)) == 1
 
         assert await asyncio.to_thread(main, command.split(), environ) == 0
         assert await problems(world) == {}
