@@ -15,7 +15,7 @@ def run(seed, **more):
 
 def test_no_copied_jwt_takes_a_host_and_no_barred_machine_gets_in():
     counts = Counter()
-    for report in map(run, map(seeded, range(1, 7))):
+    for report in map(run, map(seeded, range(1, 11))):
         assert report.violation is None, f"{report.verdict}; repeat with {report.command}"
         counts.update(report.counts)
 
