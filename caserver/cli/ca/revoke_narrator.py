@@ -40,23 +40,24 @@ class Narrator:
 
     def note(self, report: RevocationStatus, *, is_first: bool = False) -> None:
         """Print the new steps and warnings of an answer, and the blockers of the first one."""
+        self._warnings += [note for note in warnings_of(report) if note not in self._warnings]
         self.steps(notes_of(report["Steps"], report.get("StepCodes")))
         self._is_repetition |= bool(report.get("IsRepetition"))
         if is_withdrawn(report) and not self._is_withdrawn:  # a holder that was named must now act a second time
             self.waits.forget_holders()
         self._is_withdrawn = is_withdrawn(report)
-        self._warnings += [note for note in warnings_of(report) if note not in self._warnings]
         if report["RootIDs"]:
             # They may name a further way in for the thief. No later answer repeats that, and the wait may be long or be killed.
-            for line in self._untold(
-                note for note in self._warnings if note.code is not NoteCode.CONNECTIONS_STAY_OPEN
-            ):
-                self.tell(line)
+            self._warn(self.tell, (note for note in self._warnings if note.code is not NoteCode.CONNECTIONS_STAY_OPEN))
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
 
-    def _untold(self, warnings: Iterable[Note]) -> list[str]:
-        return self.waits.told.news(warning_line(Note(note.code, printable(note))) for note in warnings)
+    def _warn(self, write: Callable[[str], None], warnings: Iterable[Note]) -> None:
+        """Print the warnings that were not printed yet. One that cannot be written stays untold."""
+        for line in (warning_line(Note(note.code, printable(note))) for note in warnings):
+            if not self.waits.told.has_paragraph(line):
+                write(line)
+                self.waits.told.news([line])
 
     def result(self, report: RevocationStatus) -> RevocationStatus:
         """Return the last answer with the facts that only earlier answers had."""
@@ -70,8 +71,7 @@ class Narrator:
         try:
             yield
         except (KeyboardInterrupt, CommandFailed, OSError) as exc:  # OSError: the output cannot be written
-            for line in self._untold(self._warnings):
-                complain(line)
+            self._warn(complain, self._warnings)
             if not isinstance(exc, CommandFailed):
                 complain(f"\n{last_words()}")
             raise

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 _REPEATED = (
-    " That is the result of an earlier run. This run has revoked nothing new: if a leaf under the new root was stolen, "
+    "That is the result of an earlier run. This run has revoked nothing new: if a leaf under the new root was stolen, "
     "run the command once more."
 )
 _CUT_OFF = (
@@ -77,8 +77,9 @@ class RevocationPrinter:
         if (unverified := _unverified(report)) and not report["RootIDs"]:
             warnings.append(warning(_RESTART.format(counted(unverified, "holder"))))
         end = self.holders.counts(report, Progress.of_revocation(report).skipped)
-        repeated = _REPEATED if report.get("IsRepetition") and not report["RootIDs"] else ""
-        end.append(paint(self._headline(report) + repeated, _colour(report)))
+        end.append(paint(self._headline(report), _colour(report)))
+        if report.get("IsRepetition") and not report["RootIDs"]:
+            end.append(_REPEATED)
         paragraphs = [*self._details(report, retry, told), "\n".join(warnings), "\n".join(end)]
         return "\n" + "\n\n".join(filter(None, paragraphs))
 

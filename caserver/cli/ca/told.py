@@ -49,6 +49,10 @@ class Told:
         named = _named(holders)
         return set(map(_key, named)) == self._holders and total - len(named) == self._unnamed
 
+    def has_paragraph(self, paragraph: str) -> bool:
+        """Return whether ``news`` has noted a paragraph without a command line."""
+        return paragraph in self._paragraphs
+
     def news(self, paragraphs: Iterable[str]) -> list[str]:
         """Return the paragraphs that were not printed yet, and note them. Advice is known by its command line."""
         found = []

@@ -5,6 +5,9 @@ import json
 import pytest
 
 from caserver.cli import main
+from caserver.cli.ca.command_lines import Retry
+from caserver.cli.ca.revoke_narrator import Narrator
+from caserver.cli.ca.revoke_texts import RevocationPrinter
 from tests.testkit.cli.led_revocations import DONE, OPEN, Watched, group
 from tests.testkit.doubles.scripted import scripted_server
 
@@ -81,6 +84,23 @@ def test_a_warning_that_only_the_first_answer_has_is_printed_before_the_wait():
     first = OPEN | {"Warnings": ["the join token stays", "connections stay"], "WarningCodes": codes}
 
     assert Watched(first, OPEN, DONE).text.startswith("Warning: the join token stays\nRemoved")
+
+
+@pytest.mark.parametrize("steps", [[], ["Delete it."]])
+def test_a_warning_goes_to_standard_error_if_the_output_breaks(capsys, steps):
+    def tell(_line):
+        raise BrokenPipeError
+
+    narrator = Narrator(tell, RevocationPrinter(), Retry(), force=False)
+    first = OPEN | {
+        "Warnings": ["it stays"],
+        "WarningCodes": [coded("JoinTokenStays", id="7")],
+    }
+
+    with pytest.raises(BrokenPipeError), narrator.on_failure(str):
+        narrator.note(first | {"Steps": steps})
+
+    assert capsys.readouterr().err.count("Warning: it stays") == 1
 
 
 def test_a_removal_is_printed_once():
