@@ -55,8 +55,12 @@ class Remedy(NamedTuple):
 
     def otherwise(self, other: Remedy, condition: str = IF_THAT_FAILS) -> Remedy:
         """Return this remedy with an alternative. An override belongs here, with a ``condition`` that begins with "only if"."""
-        first, *rest = other.steps
-        return Remedy((*self.steps, first._replace(condition=condition), *rest))
+        return self.then(other.given(condition))
+
+    def given(self, condition: str) -> Remedy:
+        """Return this remedy for one case alone, if only the operator knows which case applies."""
+        first, *rest = self.steps
+        return Remedy((first._replace(condition=condition), *rest))
 
     @property
     def command(self) -> str:

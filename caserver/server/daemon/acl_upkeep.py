@@ -113,7 +113,13 @@ class ACLUpkeep:
         policy = f"-default-policy={'allow' if own.default_allow else 'deny'}"
         change = run("acl enable", policy) if own.enabled else run("acl disable")
         correct = outside(f"correct the acl block in the file of {self._log.leadership.node}, and reload that server")
-        return (Fault("ACLModeDiffers", reason, correct.otherwise(change, "only if the file is right")),)
+        return (
+            Fault(
+                "ACLModeDiffers",
+                reason,
+                correct.given("if the stored mode is intended").otherwise(change, "if the file is right"),
+            ),
+        )
 
     async def run(self) -> None:
         """Run until cancelled."""

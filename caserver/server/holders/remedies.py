@@ -69,6 +69,8 @@ _JOIN = outside(
     "that to `caserver install` on the machine"
 )
 
+_FOR_GOOD = "only if the service has ended for good"  # a deleted host must join again
+
 
 def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remedy]:
     """Return the problem and the remedy. With the ``host`` of the holder, the remedy can name its other services."""
@@ -106,8 +108,8 @@ def _end_of_service(finding: FullFinding, host: Host | None, removal: Remedy) ->
             run("holders dismiss", printable(finding.holder))
         )
     if host and set(host.services) == {finding.service}:
-        return outside("stop its agent, because the host has no other service").then(end)
-    return removal.otherwise(outside("stop the agent").then(end), "if the agent has no other service")
+        return outside("stop its agent, because the host has no other service").then(end).given(_FOR_GOOD)
+    return removal.otherwise(outside("stop the agent").then(end), f"{_FOR_GOOD} and the agent has no other service")
 
 
 def _grant(finding: FullFinding, host: Host | None) -> Remedy:

@@ -250,7 +250,7 @@ class Surveyor:
 
     def _occasion(self) -> object:
         state, leadership = self._log.state, self._log.leadership
-        roots = state.roots_index, disturbance(state, leadership), state.revocation, state.dismissed
+        roots = state.roots_index, disturbance(state, leadership), state.revocation, state.dismissed, state.denied
         return roots, links(state, leadership), takes_reports(state, leadership)
 
     async def _holds(self, kept: _Kept) -> bool:

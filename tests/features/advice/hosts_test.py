@@ -20,11 +20,22 @@ async def test_the_only_service_of_a_host_is_denied(place, look):
     db = await place.fleet.checked("db-1", "db")
     await place.run("caserver services deny db")
     await place.wait(10)
-    operator = Operator(place, stopping(db), wrong(REMOVES), wrong(STARTS_AGENT))
+    operator = Operator(place, stopping(db), wrong(REMOVES), wrong(STARTS_AGENT), facts=["ended for good"])
 
     await operator.repair(look)
 
     assert operator.typed == ["caserver hosts delete db-1"]
+
+
+async def test_a_host_stays_if_its_only_service_was_denied_for_a_while(place):
+    await place.fleet.checked("db-1", "db")
+    await place.run("caserver services deny db")
+    await place.wait(10)
+    operator = Operator(place, wrong("stop (its|the) agent"), facts=["may run again"])
+
+    await operator.repair()
+
+    assert operator.typed == ["caserver services allow db"]
 
 
 @pytest.mark.parametrize(

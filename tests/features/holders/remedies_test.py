@@ -79,7 +79,8 @@ async def test_a_denied_service_is_allowed_only_on_a_condition(fleet, run):
     (remedy,) = await remedies(run)
 
     assert remedy.startswith(
-        "stop its agent, because the host has no other service; then run `caserver hosts delete web-1`; only if "
+        "only if the service has ended for good, stop its agent, because the host has no other service; "
+        "then run `caserver hosts delete web-1`; only if "
     )
     assert await type_commands(run, remedy, "services allow") == 1
     assert await remedies(run) == []
