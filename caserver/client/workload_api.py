@@ -108,7 +108,7 @@ class WorkloadAPI:
                         backoff.reset()
                 problem = "the workload agent has ended the call"
             except GRPCError as exc:
-                problem = f"the workload agent refused: {exc.message}"
+                problem = f"the workload agent refused: {exc.message or exc.status.name}"
                 with suppress(Exception):  # the refusal is the problem to report
                     async with asyncio.timeout(_RETRY[1]):  # ``wait_for`` can lose a cancellation
                         await self._fetch_roots(channel)

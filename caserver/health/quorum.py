@@ -29,10 +29,10 @@ def share_secret(here: str, distrusted: Sequence[str], *, has_majority: bool) ->
     """Return the remedy for ``other_secret``. Only a server that a majority accepts may call its own secret the right one."""
     names = _names(distrusted)
     if has_majority:
-        step = f"copy the cluster_secret of {here} to {names}, and restart {names}"
+        step = f"copy the cluster_secret of {here} to {names} as the first secret, keep the present one behind it, and restart {names}"
     else:
         compared = _names(sorted([here, *distrusted]))
-        step = f"compare cluster_secret on {compared}, correct the wrong one, and restart that server"
+        step = f"compare cluster_secret on {compared}, put the right one first and keep the other behind it, and restart that server"
     addresses = outside(f"correct the address of {names} in the `peer` blocks")
     return outside(step).otherwise(addresses, "if the secrets are already equal")
 
@@ -50,13 +50,20 @@ def no_leader(here: str, members: Sequence[Member]) -> Fault:
         return Fault("NoLeader", "no leader is known")
     distrusted = [member.name for member in members if member.is_distrusted]
     if not distrusted:
-        for_good = f"only if {'it is' if len(down) == 1 else 'they are'} lost for good"
-        return Fault("NoLeader", "no leader is known", _start(down).otherwise(_RECOVERY, for_good))
-    # No recovery yet: with the right secret, these servers may complete the majority.
+        return Fault("NoLeader", "no leader is known", _start(down).otherwise(_RECOVERY, _for_good(down)))
+    # With the right secret, these servers may complete the majority.
     remedy = share_secret(here, distrusted, has_majority=len(members) - len(down) >= quorum)
     stopped = [name for name in down if name not in distrusted]
     reason = f"no leader is known: {'each of ' * (len(distrusted) > 1)}{_names(distrusted)} {other_secret(here)}"
-    return Fault("NoLeader", reason, _start(stopped).then(remedy) if stopped else remedy)
+    if stopped:
+        remedy = _start(stopped).then(remedy)
+    if possible - len(stopped) < quorum:
+        remedy = remedy.otherwise(_RECOVERY, _for_good(stopped))
+    return Fault("NoLeader", reason, remedy)
+
+
+def _for_good(names: Sequence[str]) -> str:
+    return f"only if {'it is' if len(names) == 1 else 'they are'} lost for good"
 
 
 def _start(names: Sequence[str]) -> Remedy:

@@ -228,7 +228,6 @@ READY_CODES = {
         "The HTTPS certificate of this server has expired, or is not valid yet.",
         _NEW_CERTIFICATE,
         alert=SIGNING_ALERT,
-        replaces="CertificateExpires",
     ),
     "CertificateExpires": Code(
         "The HTTPS certificate of this server is in the last tenth of its lifetime, or is already invalid.",

@@ -138,7 +138,10 @@ class Health:
 
     def public_faults(self) -> list[Fault]:
         """Return all faults that a client without a token may read."""
-        return [*self.own_faults(), *self._of_listed_servers(), *self._faults()]
+        own = self.own_faults()
+        # The released alerts expect an invalid certificate under both codes.
+        also = [fault._replace(code="CertificateExpires") for fault in own if fault.code == "CertificateInvalid"]
+        return [*own, *also, *self._of_listed_servers(), *self._faults()]
 
     def own_faults(self) -> list[Fault]:
         """Return the faults of this server's release, log, membership and HTTPS certificate."""
@@ -260,7 +263,4 @@ def certificate_faults(validity: Validity, now: datetime) -> list[Fault]:
     if begin <= now < end:
         return [Fault("CertificateExpires", f"the certificate of HTTPS expires at {format_time(end)}", remedy)]
     fault = f"is not valid before {format_time(begin)}" if now < begin else f"expired at {format_time(end)}"
-    return [
-        Fault(code, f"the certificate of HTTPS {fault}", remedy)
-        for code in ("CertificateInvalid", "CertificateExpires")
-    ]
+    return [Fault("CertificateInvalid", f"the certificate of HTTPS {fault}", remedy)]

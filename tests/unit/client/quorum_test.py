@@ -37,6 +37,15 @@ def test_a_server_with_another_secret_is_neither_started_nor_given_up():
 
     assert fault.text == (
         "no leader is known: n3 answers, but not with the cluster_secret of n1; start n2, or repair the network connection; "
-        "then compare cluster_secret on n1 and n3, correct the wrong one, and restart that server; "
+        "then compare cluster_secret on n1 and n3, put the right one first and keep the other behind it, and restart that server; "
         "if the secrets are already equal, correct the address of n3 in the `peer` blocks"
     )
+
+
+@pytest.mark.parametrize(("stopped", "has_recovery"), [(2, False), (3, True)])
+def test_the_recovery_is_offered_if_the_right_secret_would_bring_no_majority(stopped, has_recovery):
+    servers = [VOTER, (*DOWN, True), *[DOWN] * stopped, *[VOTER] * (3 - stopped)]
+
+    fault = no_leader("n1", [Member(f"n{number}", *server) for number, server in enumerate(servers, 1)])
+
+    assert str(fault.remedy).endswith(RECOVERY) == has_recovery

@@ -74,4 +74,6 @@ class TokenSource(Struct, frozen=True):
             )
         # The text can reach a client without a token, so it names no policy.
         create = "`vault token create -orphan -period=72h` and the flag -policy, which must name only the policy for caserver"
-        return outside(f"create a token that lasts, with {create}").then(self.remedy)
+        return outside(f"create a token that lasts in the namespace of the present one, with {create}").then(
+            self.remedy
+        )
