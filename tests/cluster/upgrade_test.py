@@ -67,7 +67,7 @@ def check_unfinished(new, old, oldest):
         [V0_1.version, "1", "1"],
     ]
     assert read(new, "/v1/status/ready")["Degraded"] == []
-    assert "ask an upgraded server" in cli(old, "operator upgrade status", code=1)
+    assert "address of an upgraded server" in cli(old, "operator upgrade status", code=1)
     assert "FAIL" not in cli(old, "connect ca doctor") + cli(new, "connect ca doctor", program=oldest)
 
 

@@ -287,7 +287,7 @@ def test_a_change_is_planned_before_it_is_applied(cluster: Cluster, browser: Bro
 def test_an_expiry_in_ten_years_needs_no_action(cluster: Cluster, browser: Browser) -> None:
     with opened(browser, cluster.nodes[0]) as page:
         upcoming = page.get_by_role("region", name="Upcoming")
-        expect(upcoming).to_contain_text("Rotate the root")
+        expect(upcoming).to_contain_text("To replace the root")
         expect(upcoming.get_by_role("columnheader").first).to_have_text("By hand")
 
 

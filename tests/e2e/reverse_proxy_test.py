@@ -199,7 +199,7 @@ def test_every_client_sends_the_password_beside_the_token(
     with closing(Identity("web")) as identity:
         assert not identity.problem
 
-    assert "401 (Unauthorized, from a proxy; set CONSUL_HTTP_AUTH" in refused.stderr
+    assert "401 (Unauthorized, from a proxy; set CASERVER_HTTP_AUTH" in refused.stderr
     assert agent.returncode == 0, agent.stderr
     assert "s3cr3t" not in refused.stderr + agent.stderr + site.cluster.logs()
 

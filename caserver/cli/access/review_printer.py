@@ -25,7 +25,7 @@ _SECTIONS = (
     ("Partners", "caserver partners add -replace, or remove", ("partner",)),
     ("Auth methods", "caserver auth-methods delete", ("auth-method",)),
     ("Binding rules", "caserver binding-rules delete", ("binding-rule",)),
-    ("Policies", "caserver policies delete", ("policy",)),
+    ("Policies", "caserver policies delete -id", ("policy",)),
     ("Other tokens", "caserver tokens delete", ("token",)),
     ("Tokens of logins", "caserver tokens delete-logins, after the other corrections", (LOGINS,)),
     ("Join tokens", "caserver hosts delete", ("join-token",)),

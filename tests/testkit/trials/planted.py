@@ -97,7 +97,7 @@ class Planted:
                 command = heading[2]
             elif (row := _MARKED.match(line)) and row[1] in self._ids:  # the auth method takes its rule with it
                 marked.add(row[1])
-                run(re.sub(r"\b(ID|NAME)$", row[1], command))
+                run(f"{command} {row[1]}")
         assert marked == set(self._ids), review
         for shown in ("ACLs: on", r"JWT-SVIDs: .*https://thief\.example", 'CA: .*RotationPeriod="9999h"'):
             assert re.search(rf"(?m)^  changed +{shown}", review), review
