@@ -108,7 +108,7 @@ def stolen_server(directory: Path, *, pause: float) -> None:
                 planted.undo(admin.type(*review, TIME=planted.since), admin.type)
                 listed = admin.type("caserver review || true")
                 (delete,) = re.findall(rf"(?s)Other tokens: \d+  \((caserver .+?)\).+?{other['AccessorID']}", listed)
-                admin.type(delete, ID=other["AccessorID"])
+                admin.type(f"{delete} {other['AccessorID']}")
                 admin.type(partner_command(RUNBOOK), SERVICES="web", PARTNER_FILE=planted.partner_file.name)
                 admin.type(end_logins)
                 _revoke_all(servers, admin, end)
