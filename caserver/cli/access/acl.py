@@ -17,8 +17,7 @@ from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.printers.lists import Listing, show_list
 from caserver.cli.printers.output import complain, format_flag, server_now
-from caserver.cli.printers.results import show_data
-from caserver.cli.wording.printer import printer
+from caserver.cli.printers.results import show_data, with_result
 from caserver.client import Answer
 from caserver.common.text.text_files import Unreadable, read_text
 from caserver.errors import ErrorCode
@@ -107,7 +106,7 @@ class ACL:
 
         def text(found: AnswerT) -> str:
             details = as_text(found, self.parsed.switch("meta")) + "\n"
-            return printer().with_result(details, done, was_first=True) if done else details
+            return with_result(details, done, was_first=True) if done else details
 
         show_data(self.parsed, document, text)
 

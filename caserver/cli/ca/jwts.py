@@ -13,8 +13,7 @@ from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.printers.output import format_flag, table, warn
-from caserver.cli.printers.results import show_data
-from caserver.cli.wording.printer import printer
+from caserver.cli.printers.results import show_data, with_result
 from caserver.pki import cloud_limits
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ def _status(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
 def _report(parsed: Parsed, issuer: Issuer, result: str = "") -> None:
     warn(issuer["Warnings"])
-    show_data(parsed, issuer, lambda found: printer().with_result(_text(found), result) if result else _text(found))
+    show_data(parsed, issuer, lambda found: with_result(_text(found), result) if result else _text(found))
 
 
 def _text(issuer: Issuer) -> str:

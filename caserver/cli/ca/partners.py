@@ -16,8 +16,7 @@ from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageEr
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.printers.output import as_json, format_flag, say, server_now, table, warn
-from caserver.cli.printers.results import show_data
-from caserver.cli.wording.printer import printer
+from caserver.cli.printers.results import show_data, with_result
 from caserver.pki import omitted_roots
 
 if TYPE_CHECKING:
@@ -165,7 +164,7 @@ def _report(
 
 
 def _added_text(partner: Partner) -> str:
-    return printer().with_result(_text([partner]), f"{partner['TrustDomain']} is now a partner.")
+    return with_result(_text([partner]), f"{partner['TrustDomain']} is now a partner.")
 
 
 def _services_text(partner: Partner) -> str:

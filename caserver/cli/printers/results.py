@@ -38,3 +38,8 @@ def conclude(parsed: Parsed, document: object) -> None:
 def next_command(place: str, command: str) -> dict[str, str]:
     """Return an item of the member ``Next``. ``place`` is ``HERE``, ``ADMIN_SHELL`` or the address of a server."""
     return {"On": place, "Command": command}
+
+
+def with_result(details: str, result: str, *, was_first: bool = False) -> str:
+    """Return the output of a change, with the result last. ``was_first``: the released spelling has it first."""
+    return printer().with_result(details, result, was_first=was_first)
