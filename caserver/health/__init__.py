@@ -1,9 +1,9 @@
 """The rules of health, without I/O. The servers apply them; a command does so only for a server of an older release.
 
 * ``codes``: every finding, with its severity and its usual remedy; begin there. ``ready_codes``: its first part.
-  ``faults``: how a part of a server reports one. ``quorum``: what a cluster without a leader needs.
+  ``faults``: how a part of a server reports one. ``quorum``: the remedies without a leader.
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
-  ``consequences``: which findings follow from others. ``sightings``: ends the grace of a fault of unknown age.
+  ``consequences``: the causes of findings. ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.
   ``signing``: whether each server has tried to sign.
 * ``reported``: collects the faults of all servers. ``former_reported``: the same beside an older server.

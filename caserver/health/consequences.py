@@ -1,4 +1,4 @@
-"""Which findings follow from others. A consequence comes after its causes, and has the remedy of the first one."""
+"""The causes of findings. A consequence comes after its causes, and has the remedy of the first one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a cluster without a leader needs. Advice for one server alone could mean to wait for a leader that cannot come."""
+"""The remedies for a cluster without a leader. Advice for one server alone could mean to wait for a leader that cannot come."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ Begin with the file of a command, such as ``rotate``. The rules of health are in
   ``revoke_notes``: reads steps and warnings by their codes.
 * ``holder_commands``: lists and dismisses holders. ``holders``: reads their progress from an answer.
   ``holder_texts``: their tables. ``holder_wait``: when a wait has stalled. ``holder_narrator``: the output of a wait.
-  ``told``: what a wait has said, so that its result does not repeat it.
+  ``told``: the lines that a wait has printed, which its result leaves out.
   ``blockers``: who blocks, and which flag gets past. ``command_lines``: the commands that advice offers for copying.
 * ``connect_ca``: ``config``, ``roots``, ``cert`` and ``sign``. ``leaf_output``: writes a leaf and its key to files.
 * ``service_list``: lists the services with leaves. ``services``: denies and allows one.

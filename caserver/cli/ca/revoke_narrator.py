@@ -1,4 +1,4 @@
-"""What ``revoke`` prints while it runs: steps, warnings, blockers and the pods to restart, each once."""
+"""The progress output of ``revoke``: steps, warnings, blockers and the pods to restart, each once."""
 
 from __future__ import annotations
 

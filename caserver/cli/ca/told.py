@@ -1,4 +1,4 @@
-"""What a waiting command has said about its blockers, so that its result does not say it again."""
+"""The holders and paragraphs that a waiting command has printed, so that its result does not repeat them."""
 
 from __future__ import annotations
 

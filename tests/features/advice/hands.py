@@ -1,4 +1,4 @@
-"""What a person can do at a host."""
+"""The manual repairs at a host."""
 
 from functools import partial
 

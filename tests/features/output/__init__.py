@@ -1,1 +1,1 @@
-"""What commands print when they succeed or are blocked: progress, warnings that apply, and the result, each once."""
+"""The output of commands that succeed or are blocked: progress, warnings that apply, and the result, each once."""
