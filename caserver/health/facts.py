@@ -119,6 +119,11 @@ class Facts:
         return self.health["Servers"] if self.health else ()
 
     @property
+    def leader(self) -> str:
+        """The server whose condition says that it leads; empty if there is none."""
+        return next((condition.server for condition in self.conditions if condition.is_leader), "")
+
+    @property
     def problems_of_ca(self) -> Sequence[Degradation]:
         """The problems that the leader and the other servers report."""
         return self.health.get("Degraded", ()) if self.health else ()

@@ -8,7 +8,7 @@ from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Facts
 from caserver.health.faults import Fault
 from caserver.pki.checks import Check
-from caserver.remedies import Remedy, run, runbook
+from caserver.remedies import Remedy, run
 
 CA = "CA"
 HERE = "this server"
@@ -34,12 +34,10 @@ def plain_among_sealed(seals: Mapping[str, bool | None]) -> list[Fault]:
     sealed = min((name for name, each in seals.items() if each), default="")
     return [
         Fault(
-            "SecretNotSealed", f"{name} stores a plain secret, although {sealed} has commands to seal it", _seal(name)
+            "SecretNotSealed",
+            f"{name} stores a plain secret, although {sealed} has commands to seal it",
+            usual_remedy("SecretNotSealed", name),
         )
         for name, each in sorted(seals.items())
         if sealed and each is False
     ]
-
-
-def _seal(server: str) -> Remedy:
-    return runbook("sealed-secret", to=f"seal the secret of {server}")

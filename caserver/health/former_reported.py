@@ -49,7 +49,6 @@ def of_this_server(facts: Facts) -> Iterator[Check]:
 
 
 def _not_in_conditions(facts: Facts) -> Iterator[Check]:
-    has_leader = any(condition.is_leader for condition in facts.conditions)
     told = {(fault.code, condition.server) for condition in facts.conditions for fault in _told(condition)}
     for problem in facts.problems_of_ca:
         code = problem["Code"]
@@ -61,7 +60,7 @@ def _not_in_conditions(facts: Facts) -> Iterator[Check]:
         elif code in UPKEEP_CODES:  # it may have begun after the conditions were read, or the leader tells no age
             if not any(code == told_code for told_code, _ in told):
                 yield check_problem(CA, problem, lasted=inf if _has_older_leader(facts) else 0.0)
-        elif not (has_leader or code in _OF_MEMBERSHIP):
+        elif not (facts.leader or code in _OF_MEMBERSHIP):
             yield check_problem(CA, problem, lasted=0.0)
 
 

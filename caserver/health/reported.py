@@ -39,13 +39,12 @@ def _are_complete(facts: Facts) -> bool:
     """Return whether the conditions have all faults that the released routes could add."""
     if not (facts.conditions and all(condition.is_complete for condition in facts.conditions)):
         return False
-    has_leader = any(condition.is_leader for condition in facts.conditions)
-    return not facts.is_led or (has_leader and (facts.level >= CONDITIONS_LEVEL or len(facts.servers) == 1))
+    return not facts.is_led or (bool(facts.leader) and (facts.level >= CONDITIONS_LEVEL or len(facts.servers) == 1))
 
 
 def _of_ca(facts: Facts) -> Iterator[Check]:
     here, *others = facts.conditions
-    leader = next((condition.server for condition in facts.conditions if condition.is_leader), here.server)
+    leader = facts.leader or here.server
     if here.is_leader and facts.is_led:
         yield from (check_fault(CA, fault, here.server, facts) for fault in here.faults)
     for other in others:

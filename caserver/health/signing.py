@@ -30,16 +30,12 @@ def check_signing(facts: Facts, reported: Sequence[Check]) -> list[Check]:
             runbook("upgrading", to="finish the upgrade") if server in facts.unasked else usual_remedy(code, server)
         )
         check = finding(code, SIGNING, f"not checked on {server}: {reason}", remedy, lasted=0.0, subject=server)
-        found.append(explained_by(check, obstacles if server == _leader(facts) and server not in awaited else ()))
+        found.append(explained_by(check, obstacles if server == facts.leader and server not in awaited else ()))
     return found or _passed(facts, reported)
 
 
-def _leader(facts: Facts) -> str:
-    return next((condition.server for condition in facts.conditions if condition.is_leader), "")
-
-
 def _passed(facts: Facts, reported: Sequence[Check]) -> list[Check]:
-    leader = _leader(facts)
+    leader = facts.leader
     if not leader or any(check.code in _CANNOT_SIGN for check in reported):
         return []
     followers = ", ".join(sorted(condition.server for condition in facts.conditions if not condition.is_leader))

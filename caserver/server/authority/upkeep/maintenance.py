@@ -88,13 +88,6 @@ def renewal_at(root: CARoot, leaf_ttl: int) -> int | None:
     return issuer.not_before + max(lifetime // 3, min(lifetime // 2, latest))
 
 
-def _with_effect(effect: str, error: CaserverError | Corrupt) -> CaserverError | str:
-    """Put the effect of an error before its text, and keep its remedy."""
-    if isinstance(error, CaserverError) and error.remedy:
-        return CaserverError(f"{effect}: {error.bare_detail}").with_remedy(error.remedy)
-    return f"{effect}: {error}"
-
-
 class Failures(Struct, frozen=True):
     """Why automatic steps failed; empty if they did not."""
 
@@ -266,7 +259,7 @@ class Maintenance:
         try:
             return await self._rotation.replace_certificate(request)
         except (CaserverError, Corrupt) as exc:
-            backoff.failed(_with_effect(fate(), exc))
+            backoff.failed(CaserverError.like(exc, fate()) if isinstance(exc, CaserverError) else f"{fate()}: {exc}")
             _log.warning("a certificate could not be replaced, it will be retried", error=backoff.error)
             return False
 
