@@ -8,7 +8,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.leaf_output import write_leaf
+from caserver.cli.ca.leaf_output import refuse_occupied, write_leaf
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
@@ -165,6 +165,8 @@ def _pems(leaf: Leaf) -> tuple[str, str]:
 
 def _save(parsed: Parsed, leaf: Leaf) -> None:
     certificate, key = _pems(leaf)
+    for flag in ("cert-out", "key-out"):
+        refuse_occupied(parsed.text(flag), leaf.get("Service", ""))
     write_leaf(parsed.text("cert-out"), parsed.text("key-out"), certificate.encode(), key.encode())
 
 

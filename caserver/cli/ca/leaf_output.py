@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import glob
 import os
+import sys
 from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -43,6 +44,18 @@ def write_leaf(cert_out: str, key_out: str, certificate: bytes, key: bytes) -> N
         mark(Path(key_out), key)
     if cert_out:
         mark(Path(cert_out), certificate if key else FOR_A_CSR + certificate)
+
+
+def refuse_occupied(name: str, service: str) -> None:
+    """Refuse a file that a running workload agent keeps for another service. Its program would get the wrong identity."""
+    path = Path(name)
+    if sys.platform == "linux" and os.path.islink(path) and path.readlink() == Path("current", path.name):  # noqa: PTH114 - never raises
+        from caserver.host.workload.occupancy import other_service  # noqa: PLC0415 - as in ``_content_checks``
+        from caserver.host.workload.settings import Workload  # noqa: PLC0415
+
+        other, is_occupied = other_service(Workload(service, directory=path.parent))
+        if is_occupied:
+            raise CommandFailed(f"a running workload agent keeps {name} for {other}; name a file in another directory")
 
 
 def _has_mark(path: Path, data: bytes) -> bool:

@@ -39,6 +39,7 @@ from caserver.host.workload.files import (
     write_files,
     written_version,
 )
+from caserver.host.workload.occupancy import OWN_DIRECTORY, Occupancy, other_service
 from caserver.host.workload.settings import Workload
 from caserver.host.workload.turns import until_exec, until_exec_roots
 
@@ -93,7 +94,7 @@ class Delivery:
         self.workloads: Sequence[Workload] = ()
         self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
         self.complete = asyncio.Event()  # every service has the newest leaf
-        self.settled = asyncio.Event()  # the same, but for those whose password file is refused, or that are foreign
+        self.settled = asyncio.Event()  # the same, but for those that are refused, or are foreign
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
@@ -103,7 +104,8 @@ class Delivery:
         self._loaded: dict[str, Content] = {}
         self._revisions: dict[str, str] = {}  # of the roots in the files of each service
         self._replaced: dict[str, dict[str, float]] = {}  # the latest versions of each service, with the monotonic time
-        self._refused: set[str] = set()  # services whose password file is refused
+        self._refused: set[str] = set()  # services whose password file or directory is refused
+        self._occupancies: dict[tuple[str, Path | None], Occupancy] = {}  # by service and directory
         self._warnings: dict[str, str] = {}  # about the password file of each service
         self._tasks: dict[str, asyncio.Task[Held]] = {}  # the latest delivery to each service
 
@@ -124,6 +126,7 @@ class Delivery:
         finally:
             for task in self._tasks.values():
                 task.cancel()
+            self._occupy(())
 
     def held(self, workload: Workload) -> Held:
         """Return what a service had at the last check."""
@@ -174,12 +177,20 @@ class Delivery:
 
     async def _deliver_all(self, workloads: Sequence[Workload], identities: Identities) -> None:
         """Deliver to all services at once. A service whose disk hangs is left out until its call returns."""
+        self._occupy(workloads)
         finished = await self._finished(self._start_deliveries(workloads, identities))
         held = {each: finished.get(each) or Held(self.held(each).leaf, error=_HANGS) for each in workloads}
         if held != self._held:
             self._held = held
             self._forget_all_but({each.service for each in workloads if each.directory})
             self._on_change()
+
+    def _occupy(self, workloads: Sequence[Workload]) -> None:
+        """Release the directories of all other workloads. Each delivery renews the lock on its own directory."""
+        former, places = self._occupancies, [(each.service, each.directory) for each in workloads]
+        self._occupancies = {place: former.pop(place) if place in former else Occupancy() for place in places}
+        for each in former.values():
+            each.end()
 
     def _start_deliveries(
         self, workloads: Sequence[Workload], identities: Identities
@@ -211,6 +222,11 @@ class Delivery:
         directory = workload.directory
         if error := await self._password_error(workload):  # at once, not only when there is a leaf
             return await self._failed(workload, identities, error)
+        other, is_occupied = await self._workers.run(other_service, workload) if directory else ("", False)
+        if is_occupied:
+            self._refused.add(workload.service)
+            error = f"a running agent keeps the files of {other} in this directory; {OWN_DIRECTORY}"
+            return await self._failed(workload, identities, error)
         if directory is not None and leaf is None and identities.trust is not None:
             found = await self._workers.run(read_files, workload)
             if found and found[0].trust_domain == identities.trust.trust_domain:
@@ -222,6 +238,8 @@ class Delivery:
         if workload.service in identities.bundles.untouched:
             foreign = await self._workers.run(read_foreign, workload)
         if directory is not None and (error := await self._write(workload, directory, leaf, bundle, foreign, revision)):
+            return await self._failed(workload, identities, error)
+        if error := _after_takeover(workload, before, other):
             return await self._failed(workload, identities, error)
         if (before.leaf, *before.roots) == (leaf, bundle, foreign):
             return before
@@ -255,6 +273,8 @@ class Delivery:
         """Write the files if they are new or damaged; return why that failed, or an empty text."""
         before = self.held(workload)
         is_same = (before.leaf, *before.roots) == (leaf, bundle, foreign)
+        if occupancy := self._occupancies.get((workload.service, directory)):
+            await self._workers.run(occupancy.renew, workload)
         is_known = is_same and self._revisions.get(workload.service) == revision
         if is_known and await self._workers.run(are_written, workload, directory, leaf, bundle, foreign):
             await self._remove_replaced(workload)
@@ -341,6 +361,15 @@ class Delivery:
     def _note_loaded(self, workload: Workload, content: Content) -> None:
         before = self.loaded(workload)
         self._loaded[workload.service] = Content(content.chain or before.chain, content.roots or before.roots)
+
+
+def _after_takeover(workload: Workload, before: Held, other: str) -> str:
+    """Return an error if an ``other`` service had replaced our files: by an older agent, or in a file system without locks."""
+    if other and before.leaf is not None:
+        return f"another process has written the files of {other} into this directory; {OWN_DIRECTORY}"
+    if other:
+        _log.warning("replaced the files of another service", service=workload.service, former=other)
+    return ""
 
 
 def _found(workload: Workload, identities: Identities, error: str) -> Held:

@@ -6,6 +6,7 @@ A file beside each socket notes what its clients use. So the next agent does not
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -132,8 +133,10 @@ class Sockets:
                 with opened(path.parent):  # a service may have replaced its directory by a link
                     await server.listening.start()
         except OSError as exc:
-            self._errors[key] = str(exc)
-            return exc
+            in_use = f"{exc.strerror}: another process listens at {path}; stop it, or give each agent its own socket"
+            failure = OSError(exc.errno, in_use) if exc.errno == errno.EADDRINUSE else exc
+            self._errors[key] = str(failure)
+            return failure
         finally:
             self._on_change()
         self._inodes[key] = _inode(path)
