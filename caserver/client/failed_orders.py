@@ -38,6 +38,11 @@ class FailedOrders:
         """The services for which the caller lacks the permission."""
         return {service for service, failure in self._failures.items() if failure.status == HTTPStatus.FORBIDDEN}
 
+    def advice(self, service: str) -> str:
+        """Return words to append to the problem of a service in the log."""
+        is_forbidden = service in self.forbidden
+        return "; if the name is mistyped, correct it; otherwise run: caserver doctor" if is_forbidden else ""
+
     def put_off(self, now: float) -> Collection[str]:
         """Return the services that only wait for a busy server.
 

@@ -545,6 +545,7 @@ class Feed:
         if changed and not self._closed:
             first, problem = next(iter(changed.items()))
             what = first[1:] if first.startswith("/") else f"certificates for {_listed([*changed])}"
+            problem += self._failed_orders.advice(first) if problem else ""
             _log.warning("cannot get %s: %s", what, problem) if problem else _log.info("got %s again", what)
 
     def _pause(self, seconds: float) -> None:

@@ -14,7 +14,7 @@ import base64
 import errno
 import json
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
@@ -106,8 +106,10 @@ class HostLogin:
         *,
         clock: Clock | None = None,
         entropy: Entropy | None = None,
+        way_back: Callable[[], str] | None = None,
     ) -> None:
-        """The join token may be removed after the host has joined."""
+        """The join token may be removed after the host has joined. ``way_back`` returns the remedy for a useless key."""
+        self._way_back = way_back
         self._token_file, self._key_file = join_token_file, key_file
         self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
         self._spent = ""  # a join token that is not tried again while the key works
@@ -140,23 +142,25 @@ class HostLogin:
             return proofs.send(stored, token if stored.is_for(token) else "")  # a restore may have undone the join
         except UnknownHost as exc:
             self._spent = ""
-            exc.args = (f"{exc}; {self._how_to_return()}",)
+            # The servers give an unknown key no reason. But this host has a key, so it has probably joined before.
+            case = "if this host was deleted or lost in a restore, and should join again"
+            exc.args = (f"{exc}; {case}, {self._how_to_return()}",)
             raise
 
     def _how_to_return(self) -> str:
-        """The servers give an unknown key no reason. But this host has a key, so it has probably joined before."""
+        if self._way_back:
+            return self._way_back()
         if self._token_file:
-            step = f"put a new join token of `caserver invite` into {self._token_file}"
-        else:
-            step = "save a new join string of `caserver invite` in a file, and start the agent with -join-file"
-        return f"if this host was deleted or lost in a restore, and should join again, {step}"
+            return f"put a new join token of `caserver invite` into {self._token_file}"
+        return "save a new join string of `caserver invite` in a file, and start the agent with -join-file"
 
     def _token(self) -> str:
         return _text(self._token_file, missing="") if self._token_file else ""
 
     def _join(self, proofs: Proofs, token: str) -> Answer:
         if not token:
-            raise ClientError(f"this host has neither a key in {self._key_file} nor a join token; give it a new one")
+            problem = f"this host has neither a key in {self._key_file} nor a join token"
+            raise ClientError(f"{problem}; {self._how_to_return()}")
         if (joined := proofs.join(self._key_file, token, self._entropy)) is None:
             self._spent = "" if proofs.clocks else token  # by a wrong clock, it may only look expired
             problem = f"the login was refused: the join token in {self._token_file} is used, deleted or expired"

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from caserver.common.former_sentences.health import read_details
 from caserver.common.host_times import SILENT_AFTER
+from caserver.common.joining_again import end_shared_key
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
@@ -259,17 +260,20 @@ def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Chec
     """
     if not (total := status.get("Joined")):
         return []
-    found = []
+    checks = []
     if shared := status["Shared"]:
-        names = _host_names([host for host in status["Hosts"] if len(host.get("Machines", ())) > 1], shared)
-        found.append(("HostKeyShared", f"several machines use the key of {shared} of {total}{names}"))
-    if status["MissingSinceRestore"]:
-        found.append(
-            ("HostsMissing", f"{status['MissingSinceRestore']} of {total} have not logged in since the restore")
-        )
-    checks = [finding(code, "hosts", result) for code, result in found]
+        hosts = [host for host in status["Hosts"] if len(host.get("Machines", ())) > 1]
+        text = f"several machines use the key of {shared} of {total}{_host_names(hosts, shared)}"
+        checks.append(finding("HostKeyShared", "hosts", text, _end_shared_key(hosts[0]) if hosts else None))
+    if missing := status["MissingSinceRestore"]:
+        checks.append(finding("HostsMissing", "hosts", f"{missing} of {total} have not logged in since the restore"))
     checks += _hosts_out_of_contact(status, has_presence=has_presence)
     return checks or [Check("hosts", _host_counts(status))]
+
+
+def _end_shared_key(host: HostAnswer) -> Remedy:
+    names = host.get("DNSNames", ()), host.get("IPAddresses", ())
+    return end_shared_key(host.get("Name") or host["ID"], host["Services"], *names, has_jwt="Principal" in host)
 
 
 def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterator[Check]:
@@ -298,6 +302,8 @@ def _return_or_delete(hosts: list[HostAnswer], count: int, repair: str) -> Remed
     """Return the remedy with the name of the host, if it is only one and the status lists it."""
     if not count == len(hosts) == 1:
         return None
+    if len(hosts[0].get("Machines", ())) > 1:  # its agent may run as another host
+        return _end_shared_key(hosts[0])
     name = hosts[0].get("Name") or hosts[0]["ID"]
     remedy = outside(repair.format(name)).otherwise(runbook("host-problem"))
     return remedy.otherwise(run("hosts delete", name), "only if the host no longer exists or has no service to run")

@@ -191,7 +191,9 @@ CODES = READY_CODES | {
     ),
     "HostKeyShared": Code(
         "Several machines use the key of one host.",
-        outside("give each machine its own join string").otherwise(runbook("stolen-host"), "if the key was stolen"),
+        outside("join the original and each copy again, and then delete the former host").otherwise(
+            runbook("stolen-host"), "if the key was stolen"
+        ),
         WARNING,
     ),
     "HostsMissing": Code(

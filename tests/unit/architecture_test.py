@@ -89,6 +89,7 @@ ROOMS = {
         "notes",
         "note_codes",
         "join_string",
+        "joining_again",
         "holder_times",
         "host_times",
         "pod_times",

@@ -104,8 +104,9 @@ def credentials_of(
     call: Callable[..., Answer],
     runtime: Runtime = SYSTEM,
     on_join: Callable[[Answer], object] = lambda _: None,
+    way_back: Callable[[], str] | None = None,
 ) -> Credentials:
-    """Return the source of the token; ``call`` sends a login. ``on_join`` is as for ``MachineLogin``."""
+    """Return the source of the token; ``call`` sends a login. The other functions are as for the logins of hosts."""
     given = access.credentials
     if given is None:
         return FixedToken(access.client.token)
@@ -116,7 +117,7 @@ def credentials_of(
 
     clock, entropy = runtime.clock, runtime.entropy
     if isinstance(given, JoinedHost):
-        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy)
+        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy, way_back=way_back)
         if given.jwts and access.auth_method:
             from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - as above
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import os
+from contextlib import suppress
 from http import HTTPStatus
 
 import structlog
@@ -13,8 +14,10 @@ from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.runtime import Runtime
 from caserver.client.servers import is_outage
 from caserver.common.environment import Workers
-from caserver.host.workload.access import Access, ClocksDiffer, JoinedHost
+from caserver.common.joining_again import join_again
+from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost
 from caserver.host.workload.settings import Settings
+from caserver.remedies import run
 
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
 _JOIN_PAUSE, _MACHINE_JOIN_PAUSE = 2.0, 4.0
@@ -80,6 +83,21 @@ def joined(settings: Settings, runtime: Runtime) -> Settings:
             else:
                 _log.error("ignored the join file until the next reload", error=explained(exc))
     return replace(settings, access=joined_access(access, host.state_dir))
+
+
+def way_back(settings: Settings) -> str:
+    """Return how a joined host gets a new key, if its key is lost or refused."""
+    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - as in ``joined``
+
+    host = settings.access.credentials
+    services = [each.service for each in settings.workloads]
+    if not isinstance(host, JoinedHost):
+        return str(join_again(services, None))
+    remedy = join_again(services, host.join_file)
+    with suppress(ClientError):
+        if not os.path.exists(host.state_dir / KEY_FILE) and (former := host_id(host.state_dir)):  # noqa: PTH110 - never raises
+            remedy = remedy.then(run("hosts delete -rejoin", f"-id={former}", to="end the lost key"))
+    return str(remedy)
 
 
 def explained(exc: Exception) -> str:

@@ -37,12 +37,13 @@ from caserver.client.state_file import read_state
 from caserver.common.environment import epoch_seconds
 from caserver.common.files import read_regular, replacing
 from caserver.common.join_string import NEW_ONE, Invitation, JoinString, MachineString
+from caserver.common.joining_again import invitation
 from caserver.common.text.times import format_time
 from caserver.errors import ErrorCode
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost, leaf_hashes
 from caserver.host.workload.settings import Settings
 from caserver.pki.ca_list import fingerprint
-from caserver.remedies import run
+from caserver.remedies import outside
 
 _JOINED = "joined.json"
 _HOST = "X-Caserver-Host"
@@ -146,8 +147,10 @@ def _require_all_services(source: str, given: JoinString, wanted: Settings) -> N
     """Refuse a join string that lacks a service of this host. It replaces the former one, so that service would lose its leaves."""
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
-        remedy = str(run("invite", *(f"-service={name}" for name in services), to="name all services of this host"))
-        raise ClientError(f"{source} does not allow {', '.join(missing)}, and it would replace any former one", remedy)
+        correction = outside("correct it in -service or in the workload block").given("if the name is mistyped")
+        remedy = correction.otherwise(invitation(services), "if this host needs all these services")
+        problem = f"{source} does not allow {', '.join(missing)}, and it would replace any former one"
+        raise ClientError(f"{problem}; it allows only {', '.join(given.services)}", str(remedy))
 
 
 def _refuse_other_trust_domain(source: str, found: str, wanted: Settings, before: _Joined | None) -> None:

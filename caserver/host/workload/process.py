@@ -63,6 +63,7 @@ from caserver.host.workload.join_attempts import (
     join_to_retry,
     joined,
     note_return,
+    way_back,
 )
 from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.machines import departure
@@ -414,7 +415,11 @@ class Agent:
             access = replace(access, servers=self._ca.addresses)  # the file may be older, or read-only
         if self._access is None or replace(self._access[0], servers=access.servers) != access:
             on_join = partial(self._note_return, asyncio.get_running_loop())
-            self._access = access, credentials_of(access, self._send_login, self._machine.runtime, on_join)
+            runtime = self._machine.runtime
+            self._access = (
+                access,
+                credentials_of(access, self._send_login, runtime, on_join, lambda: way_back(self._settings)),
+            )
         else:
             self._access[1].renew()  # there may be a new join token
         if settings.access.authorities != self._saved_authorities:  # otherwise the learned ones outlast a reload

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from caserver.common.text.quoting import printable
+from caserver.common.joining_again import end_shared_key
+from caserver.common.text.quoting import first_few, printable
 from caserver.pki.effect_report import Obstacle
+from caserver.pki.granted_names import is_address
 from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind, read_holder
@@ -13,6 +15,7 @@ from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import AWAIT, WORDS, Reason
 from caserver.server.state.stored.login import Host
+from caserver.server.state.views.contacts import is_shared
 
 _LOG = "the log of the signer has the error"
 _START = "check that the signer runs, has a valid token, and reaches the servers and Kubernetes"
@@ -80,7 +83,9 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
-    if finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
+    if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
+        remedy = _end_shared_key(host)
+    elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
         remedy = remedy.otherwise(dismissal, f"only if {gone} for good")
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"
@@ -94,7 +99,22 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     elif finding.reason == Reason.NO_GRANT and finding.host_id:
         remedy = _end_of_service(finding, host, remedy)
         remedy = remedy.otherwise(_grant(finding, host), "only if the host may have this service")
+        if host:
+            problem += f" (it has {first_few([*host.services])})"
+            remedy = (
+                outside("correct the name in its agent")
+                .given("if the name is mistyped")
+                .otherwise(remedy, remedy.steps[0].condition or "if the service has ended")
+            )
     return problem, remedy
+
+
+def _end_shared_key(host: Host) -> Remedy:
+    dns_names, addresses = (
+        [f"{each.service}={each.name}" for each in host.claims or () if is_address(each.name) == wanted]
+        for wanted in (False, True)
+    )
+    return end_shared_key(host.name or host.id, host.services, dns_names, addresses, has_jwt=bool(host.principal))
 
 
 def _end_of_service(finding: FullFinding, host: Host | None, removal: Remedy) -> Remedy:

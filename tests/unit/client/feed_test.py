@@ -122,7 +122,8 @@ def test_one_line_of_the_log_names_all_services_with_a_problem(ca: FakeCA, caplo
     with feeding(ca, "a", "b", "web") as feed:
         leaves(feed, "web")
 
-    assert caplog.messages == ["cannot get certificates for a, b: Permission denied: a"]
+    advice = "if the name is mistyped, correct it; otherwise run: caserver doctor"
+    assert caplog.messages == [f"cannot get certificates for a, b: Permission denied: a; {advice}"]
 
 
 def test_a_denied_service_does_not_keep_others_from_their_leaves(ca: FakeCA) -> None:
