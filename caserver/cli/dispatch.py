@@ -94,14 +94,18 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         return 0
     row = ROW_OF[command.words]
     parsed = replace(parsed, token_variables=row.token_variables(command.words))
+    with advising_with(parsed):
+        return _run_parsed(command, parsed, environ)
+
+
+def _run_parsed(command: Command, parsed: Parsed, environ: Mapping[str, str]) -> int:
     try:
         _require_system(command, parsed)
-        with advising_with(parsed):
-            return command.run(with_names(command, parsed, environ), environ) or 0
+        return command.run(with_names(command, parsed, environ), environ) or 0
     except UsageError as exc:
-        complain(f"{exc}\n{usage}")
+        complain(f"{exc}\n{_usage(command)}")
     except CommandFailed as exc:
-        complain(str(exc) if command.words == row.released else _explained(exc))
+        complain(str(exc) if command.words == ROW_OF[command.words].released else _explained(exc))
     except WrongSystem as exc:
         complain(f"{exc}.")
     except ClientError as exc:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -9,19 +10,32 @@ from contextvars import ContextVar
 
 from caserver.cli.calls.api import API_FLAGS
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.verbs import VERBS, find
+from caserver.cli.printers.output import COMPLETE_ADVICE
 from caserver.common.text.quoting import printable, without_password
 
 _GIVEN = ContextVar[tuple[str, ...]]("own flags", default=())
+# The forms of a command to type. Other backticks only name a command, or mean another machine.
+_ADVISED = re.compile(
+    r"""(?<=:\ caserver\ ) (?<!Usage:\ caserver\ ) (?<!Example:\ caserver\ ) (?:(?!:\ caserver\ )[^`\n])+
+      | (?<=[Rr]un\ `caserver\ ) [^`\n]+ (?=`(?!\ on\ ))
+      | (?<=`caserver\ )         [^`\n]+ (?=`\ (?:lists|shows|names|explains)\ )""",
+    re.VERBOSE,
+)
+_NAME = re.compile(r"[a-z][a-z-]*(?: [a-z][a-z-]*)*")
+_FOR_EACH_SERVER = ("reload",)
 
 
 @contextmanager
 def advising_with(parsed: Parsed) -> Iterator[None]:
-    """Let ``with_own_flags`` use the flags of this command line."""
+    """Let ``with_own_flags`` and ``output.advice`` use the flags of this command line."""
     names = {flag.name for flag in API_FLAGS}
     token = _GIVEN.set(tuple(flag_words(parsed, (name for name in parsed.given if name in names))))
+    former = COMPLETE_ADVICE.set(_in_sentences)
     try:
         yield
     finally:
+        COMPLETE_ADVICE.reset(former)
         _GIVEN.reset(token)
 
 
@@ -40,6 +54,23 @@ def with_own_flags_in(remedy: str, commands: Iterable[str]) -> str:
         if remedy.endswith(command):
             remedy = remedy.removesuffix(command) + with_own_flags(command)
     return remedy
+
+
+def _in_sentences(text: str) -> str:
+    """Add the flags to each command that a message advises. Servers send most of their advice only as a sentence."""
+    return _ADVISED.sub(lambda found: _after_name(found[0]), text) if _GIVEN.get() else text
+
+
+def _after_name(rest: str) -> str:
+    """Add the flags to the text after "caserver". They follow the name, because prose or a redirection may follow the arguments."""
+    name = _NAME.match(rest)
+    spelling, _ = find(name[0].split() if name else ())
+    present = {word.partition("=")[0] for word in rest.split()}
+    if not spelling or spelling in _FOR_EACH_SERVER or present & {"-h", *(f"-{flag.name}" for flag in API_FLAGS)}:
+        return rest
+    if not any(tuple(group) == API_FLAGS for _, group in VERBS[spelling].flags):
+        return rest
+    return " ".join([spelling, *_GIVEN.get()]) + rest.removeprefix(spelling)
 
 
 def flag_words(parsed: Parsed, names: Iterable[str]) -> Iterator[str]:
