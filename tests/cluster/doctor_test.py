@@ -105,6 +105,18 @@ def test_a_service_is_checked_for_the_name_that_clients_use(cluster, root, capsy
         assert "WARN  server name  clients that verify db.example.org" in capsys.readouterr().out
 
 
+def test_the_address_of_a_service_is_not_taken_for_the_name_that_clients_use(cluster, root, capsys):
+    leader = cluster.leader()
+    leader.put("/v1/connect/ca/service/shop", {"DNSNames": ["shop.example.org"]}).json()
+    leaf = leader.get("/v1/agent/connect/ca/leaf/shop").json()
+
+    with serving(reading, presenting(leaf, root)) as url:
+        command = ["doctor", f"-http-addr={leader.url}", f"-tls={url.removeprefix('https://')}"]
+        assert (main(command, {}), "server name" in capsys.readouterr().out) == (0, False)
+        assert main([*command, "-server-name=127.0.0.1"], {}) == 0
+        assert "WARN  server name  clients that verify 127.0.0.1" in capsys.readouterr().out
+
+
 def test_the_certificate_of_another_site_points_to_the_name_of_the_service(cluster, root, capsys):
     other = Host("site").identities.leaves["site"]
 

@@ -108,7 +108,8 @@ DOCTOR = Command(
         ),
         Flag(
             "server-name",
-            "Name that clients of -tls ask for (SNI) and verify. The default is the host.",
+            "Name that clients of -tls ask for (SNI) and verify. The default is the host. An IP address or "
+            "localhost is compared with the names of the leaf only if you give it here.",
             placeholder="name",
             kind=Kind.HOST,
         ),
