@@ -45,8 +45,9 @@ def progress_shown(parsed: Parsed) -> AbstractContextManager[None]:
 class WaitNarrator:
     """Tells the operator what the waits of one command wait for."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
+    def __init__(self, tell: Callable[[str], None], *, force: bool = False) -> None:
         self._tell = tell
+        self._force = force
         self.told = Told()
         self._counted = Told()  # also the holders that a line has only counted, and the result must name
         self._lines = Counter[bool]()  # by whether the holders fail
@@ -72,6 +73,7 @@ class WaitNarrator:
 
     def show(self, progress: Progress, seconds: float) -> None:
         """Print the progress and the news, before a pause of ``seconds``."""
+        progress = progress.when_forced() if self._force else progress
         if progress.timers is not None and progress.is_complete and not progress.timed_partners:
             update(_countdown(progress.timers), line="")
         else:

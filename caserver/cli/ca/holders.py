@@ -50,6 +50,14 @@ class Progress(NamedTuple):
             leader_goes_on=report.get("Finishes", False) and not report["Fault"],
         )
 
+    def when_forced(self) -> Progress:
+        """Return the part that -force awaits: only the holders that are moving. Release 0.3.0 does not count those."""
+        if "Moving" not in self.answer:
+            return self
+        answer = self.answer.copy()
+        answer["Unknown"], answer["DueSeconds"] = "", 0
+        return self._replace(answer=answer, awaited=self.moving, named=(), pod_seconds=0)
+
     @property
     def is_complete(self) -> bool:
         """Whether no holder is awaited or unknown."""

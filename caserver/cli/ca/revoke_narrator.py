@@ -28,7 +28,7 @@ class Narrator:
 
     def __init__(self, tell: Callable[[str], None], printer: RevocationPrinter, retry: Retry, *, force: bool) -> None:
         self.tell = tell
-        self.waits = WaitNarrator(tell)
+        self.waits = WaitNarrator(tell, force=force)
         self._printer = printer
         self._warnings: list[Note] = []  # of all answers
         self._retry = retry
