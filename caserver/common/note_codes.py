@@ -119,6 +119,7 @@ class NoteCode(StrEnum):
     CHAIN_LIMITS_PATH = "ChainLimitsPath", "certificate"
     ROOT_LIMITS_PATH = "RootLimitsPath", "limit"
     ROOT_BEING_REVOKED = "RootBeingRevoked", "root"
+    REVOCATION_UNFINISHED = "RevocationUnfinished"
     LEAVES_OUTLIVE_LINK = "LeavesOutliveLink", "until"
     OTHER_CAS_CAN_ISSUE = "OtherCAsCanIssue", "subject"
     CHAIN_ENDS_SOON = "ChainEndsSoon", "until"

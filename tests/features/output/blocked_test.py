@@ -51,3 +51,29 @@ async def test_the_result_lists_the_remaining_blockers_if_one_has_recovered(tmp_
     end = printed.partition("Holder that is behind")[2]
     assert (code, "host db-1" in end, "host db-2" in end) == (1, False, True), printed
     assert printed.count("holders dismiss 'host db-2'") == printed.count(" -skip-away\n") == 1, printed
+
+
+@pytest.mark.parametrize("fault", ["fails", "is away"])
+async def test_force_claims_no_wait_for_a_holder_that_it_passes(fault, tmp_path):
+    async with simulated(tmp_path) as place:
+        host = await place.host("db-1", "db")
+        if fault == "fails":
+            host.obstacle = "CommandFailed"
+        else:
+            await place.fleet.stop(host)
+        assert (await place.type(["revoke", "-service=api"])).code == 1
+        code, printed = await place.type(["revoke", "-continue", "-force"])
+
+    claims = [words for words in ("Waiting for db", "to get new leaves") if words in printed]
+    assert (code, claims, "db-1" in printed) == (0, [], True), printed
+
+
+async def test_a_rotation_mentions_an_unfinished_revocation(tmp_path):
+    async with simulated(tmp_path) as place:
+        (await place.host("db-1", "db")).obstacle = "CommandFailed"
+        own = [(await place.type(["revoke", f"-service={name}"])).text for name in ("api", "web")]
+        others = [await place.run(f"caserver {command}") for command in ("rotate -dry-run", "rotate")]
+
+    warning = "Warning: a revocation is unfinished"
+    assert [warning in printed for printed in own + others] == [False, False, True, True], own + others
+    assert "run: caserver revoke -continue\n" in others[1]

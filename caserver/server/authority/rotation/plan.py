@@ -20,6 +20,7 @@ from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.name_constraints import readable_limits
 from caserver.pki.operator_root import dns_name_faults, operator_chain
+from caserver.remedies import run
 from caserver.server.authority.grants.claims import require_claims_allowed, template_warnings
 from caserver.server.authority.post_quantum.rules import algorithms_after, require_generated, way_back_warnings
 from caserver.server.authority.rotation.barred_roots import require_not_barred
@@ -44,7 +45,7 @@ from caserver.server.holders.reissue import reissue_time
 from caserver.server.operations.ca import Effect, Plan, RootChange
 from caserver.server.providers.ports import Inspection
 from caserver.server.state.machine.device_keys import is_destroyed
-from caserver.server.state.machine.revocation import revoked_roots
+from caserver.server.state.machine.revocation import is_unfinished, revoked_roots
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.model import CARoot, CAState, Index
 from caserver.server.state.views.algorithms import Algorithms
@@ -199,6 +200,12 @@ def _warnings(decision: _Decision) -> Iterator[Note]:
             NoteCode.ROOT_BEING_REVOKED,
             "the unfinished revocation must withdraw this root, so it will replace the root again",
             root=intent.returns_to,
+        )
+    elif rotation and is_unfinished(state):
+        yield Note(
+            NoteCode.REVOCATION_UNFINISHED,
+            "a revocation is unfinished, so services may still accept stolen leaves, and a rotation does not end that; "
+            + str(run("revoke -continue", to="go on with the revocation")),
         )
     yield from _return_warnings(state.root(intent.returns_to), wanted, now)
 

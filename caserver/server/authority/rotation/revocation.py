@@ -431,7 +431,8 @@ def _warnings(step: Step, plan: Plan) -> list[Note]:
     """Return the warnings of a rotation that the revocation does not have in other words."""
     if not isinstance(step, RotateRoot):
         return []
-    return [warning for warning in plan.warnings if warning.code is not NoteCode.PARTNERS_MAY_MISS_ROTATION]
+    known = NoteCode.PARTNERS_MAY_MISS_ROTATION, NoteCode.REVOCATION_UNFINISHED
+    return [warning for warning in plan.warnings if warning.code not in known]
 
 
 def _root_ids(state: CAState) -> list[RootID]:
