@@ -16,7 +16,7 @@ from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, Takes
 from caserver.cli.printers.lists import Listing, show_list
-from caserver.cli.printers.output import complain, format_flag, server_now
+from caserver.cli.printers.output import complain, escaped, format_flag, server_now
 from caserver.cli.printers.results import show_data, with_result
 from caserver.client import Answer
 from caserver.common.text.text_files import Unreadable, read_text
@@ -101,12 +101,17 @@ class ACL:
             text = printer.deleted(kind.noun, name, self.parsed.text("name"))
             show_data(self.parsed, {"ID": name, "Deleted": not is_missing}, lambda _: text)
 
-    def show(self, document: AnswerT, as_text: Callable[[AnswerT, bool], str], *, done: str = "") -> None:
-        """Print a document; text output also has the result ``done``. ``as_text`` also gets the flag -meta."""
+    def show(
+        self, document: AnswerT, as_text: Callable[[AnswerT, bool], str], *, done: str = "", was_first: bool = False
+    ) -> None:
+        """Print a document; text output also has the result ``done``. ``as_text`` also gets the flag -meta.
+
+        The released spelling prints the result only if it ``was_first`` there.
+        """
 
         def text(found: AnswerT) -> str:
             details = as_text(found, self.parsed.switch("meta")) + "\n"
-            return with_result(details, done, was_first=True) if done else details
+            return with_result(details, escaped(done), was_first=was_first) if done else details
 
         show_data(self.parsed, document, text)
 

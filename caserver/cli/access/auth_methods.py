@@ -101,16 +101,16 @@ def _method_document(acl: ACL, method: AuthMethodChange) -> AuthMethodChange:
 def _create_method(acl: ACL) -> None:
     required(acl.parsed, "name")
     document = _method_document(acl, {"Type": "jwt"})
-    _write_method(acl, Action("create new auth method"), routes.PUT_ACL_AUTH_METHOD, document)
+    _write_method(acl, Action("create new auth method"), routes.PUT_ACL_AUTH_METHOD, document, "Created")
 
 
 def _write_method(
-    acl: ACL, action: Phrase, route: Endpoint[AuthMethodAnswer, AuthMethodChange], change: AuthMethodChange
+    acl: ACL, action: Phrase, route: Endpoint[AuthMethodAnswer, AuthMethodChange], change: AuthMethodChange, verb: str
 ) -> None:
     method = _write(acl, action, route, change)
     for text in config_warnings(method.get("Config") or {}, is_new="config" in acl.parsed.given):
         complain(f"Warning: {text}")
-    acl.show(method, _method_text)
+    acl.show(method, _method_text, done=f'{verb} the auth method "{method["Name"]}".')
 
 
 def config_warnings(config: JWTConfig, *, is_new: bool = True) -> Iterator[str]:
@@ -138,7 +138,7 @@ def _update_method(acl: ACL) -> None:
     kept = as_body(route, read_method(acl, name))
     if acl.parsed.switch("no-merge"):
         kept = {"Name": kept["Name"], "Type": kept["Type"]}
-    _write_method(acl, Action('update auth method "{name}"', name=name), route, _method_document(acl, kept))
+    _write_method(acl, Action('update auth method "{name}"', name=name), route, _method_document(acl, kept), "Updated")
 
 
 def delete_method(acl: ACL, printer: AccessPrinter) -> None:
@@ -199,7 +199,7 @@ def _rule_document(acl: ACL, rule: BindingRuleChange) -> BindingRuleChange:
 def _create_rule(acl: ACL) -> None:
     required(acl.parsed, "method", "bind-name")
     rule = _write(acl, Action("create new binding rule"), routes.PUT_ACL_BINDING_RULE, _rule_document(acl, {}))
-    acl.show(rule, _rule_text)
+    acl.show(rule, _rule_text, done="Created the binding rule.")
 
 
 def _read_rule(acl: ACL) -> None:
@@ -214,7 +214,7 @@ def _update_rule(acl: ACL) -> None:
         required(acl.parsed, "bind-name")
         known = {"AuthMethod": known["AuthMethod"]}
     failure = Action('update binding rule "{rule_id}"', rule_id=rule_id)
-    acl.show(_write(acl, failure, route, _rule_document(acl, known)), _rule_text)
+    acl.show(_write(acl, failure, route, _rule_document(acl, known)), _rule_text, done="Updated the binding rule.")
 
 
 def delete_rule(acl: ACL, printer: AccessPrinter) -> None:

@@ -40,11 +40,16 @@ def undelivered(subject: str, remedy: str) -> str:
 
 
 def show_secret(
-    acl: ACL, created: NewSecret[AnswerT], as_text: Callable[[AnswerT, bool], str], *, done: str = ""
+    acl: ACL,
+    created: NewSecret[AnswerT],
+    as_text: Callable[[AnswerT, bool], str],
+    *,
+    done: str = "",
+    was_first: bool = False,
 ) -> None:
     """Print a new token or join string. If the output fails, say that it exists."""
     with _telling(created.undelivered):
-        acl.show(created.document, as_text, done=done)
+        acl.show(created.document, as_text, done=done, was_first=was_first)
 
 
 def deliver(
@@ -52,6 +57,8 @@ def deliver(
     request: Callable[[], NewSecret[AnswerT]],
     as_text: Callable[[AnswerT, bool], str],
     on_saved: Callable[[Path, bytes], None] = lambda _path, _data: None,
+    *,
+    done: str = "",
 ) -> AnswerT:
     """Print and return the answer of ``request``. If -out names a file, only that file gets the secret.
 
@@ -60,7 +67,7 @@ def deliver(
     created: NewSecret[AnswerT] | None = None
     if "out" not in acl.parsed.given:
         created = request()
-        show_secret(acl, created, as_text)
+        show_secret(acl, created, as_text, done=done)
         return created.document
     path = Path(acl.parsed.text("out"))
     action = Action('write -out="{out}"', out=acl.parsed.text("out"))
@@ -78,7 +85,7 @@ def deliver(
         show_secret(acl, created, as_text)
         raise ActionFailed(action, f"{exc.strerror}. Copy the secret from the output") from exc
     with _telling(f"The new secret is valid, and was saved in {escaped(str(path))}."):
-        acl.show(created.public, as_text)
+        acl.show(created.public, as_text, done=done and f"{done} Its secret is in {path}.")
     return created.document
 
 

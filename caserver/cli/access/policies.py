@@ -72,7 +72,8 @@ def _create_policy(acl: ACL) -> None:
         "Rules": contents(acl.parsed.text("rules")),
         "Datacenters": acl.parsed.texts("valid-datacenter") or None,
     }
-    acl.show(acl.ask(Action("create new policy"), routes.PUT_ACL_POLICY, body=document), _policy_text)
+    created = acl.ask(Action("create new policy"), routes.PUT_ACL_POLICY, body=document)
+    acl.show(created, _policy_text, done=f'Created the policy "{name}".')
 
 
 def full_policy_id(acl: ACL, action: Phrase, prefix: str) -> str:
@@ -120,7 +121,7 @@ def _update_policy(acl: ACL) -> None:
         "Datacenters": parsed.texts("valid-datacenter") or kept.get("Datacenters"),
     }
     changed = acl.ask(ActionByID('update policy "{policy_id}"', policy_id=policy_id), route, body=change)
-    acl.show(changed, _policy_text, done="Policy updated successfully")
+    acl.show(changed, _policy_text, done="Policy updated successfully", was_first=True)
 
 
 def delete_policy(acl: ACL, printer: AccessPrinter) -> None:

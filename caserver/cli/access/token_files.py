@@ -47,7 +47,13 @@ def new_token(
 def deliver_token(acl: ACL, request: Callable[[], TokenAnswer], printer: AccessPrinter, remedy: str = "") -> None:
     """Print the token that ``request`` creates, or save its secret in the file of -out."""
     on_saved = partial(mark_token, acl.parsed, acl.environ)
-    deliver(acl, lambda: new_token(acl.parsed, acl.environ, request(), remedy), printer.token, on_saved)
+    deliver(
+        acl,
+        lambda: new_token(acl.parsed, acl.environ, request(), remedy),
+        printer.token,
+        on_saved,
+        done="Created the token.",
+    )
 
 
 def token_with_secret(parsed: Parsed, environ: Mapping[str, str], secret: str) -> TokenAnswer | None:

@@ -124,7 +124,7 @@ def update_token(acl: ACL, printer: AccessPrinter) -> None:
     change["Policies"] = _updated_policies(acl, known.get("Policies") or [])
     change["ServiceIdentities"] = _updated_identities(acl, known.get("ServiceIdentities") or [])
     changed = acl.ask(Action("update token {accessor_id}", accessor_id=accessor_id), route, body=change)
-    acl.show(changed, printer.token, done="Token updated successfully.")
+    acl.show(changed, printer.token, done="Token updated successfully.", was_first=True)
 
 
 def _updated_policies(acl: ACL, present: list[PolicyLink]) -> list[PolicyLink]:
@@ -155,7 +155,9 @@ def clone_token(acl: ACL, printer: AccessPrinter) -> None:
     """Copy a token, and print the new secret."""
     accessor_id = _token_id(acl, "Cannot clone a token without specifying the -id parameter")
     token = request_clone(acl, ActionByID("clone token"), accessor_id, {"Description": acl.parsed.text("description")})
-    show_secret(acl, new_token(acl.parsed, acl.environ, token), printer.token, done="Token cloned successfully.")
+    show_secret(
+        acl, new_token(acl.parsed, acl.environ, token), printer.token, done="Token cloned successfully.", was_first=True
+    )
 
 
 def delete_token(acl: ACL, printer: AccessPrinter) -> None:

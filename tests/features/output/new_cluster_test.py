@@ -1,5 +1,6 @@
 """Types each command of ``caserver -help`` in a new cluster. None may warn without a reason, tell history, or repeat itself."""
 
+import json
 import os
 import re
 import shlex
@@ -8,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from caserver.cli.manual.overview import group_help
 from tests.testkit.builders.company import Company
@@ -46,12 +49,18 @@ STORIES = {
         "hosts update web-1 -description=Shop",
         "hosts delete db-1 -> Deleted",
         "hosts delete api-1 -> Deleted",
-        f"tokens create -accessor={TOKEN} -service-identity=web",
+        f"tokens create -accessor={TOKEN} -service-identity=web -> Created the token",
+        "tokens create -service-identity=web -out=web.token -> Created the token",
         f"tokens update {TOKEN} -description=Shop -> Token updated",
         f"tokens clone {TOKEN} -> Token cloned",
-        "policies create readers -rules='acl = \"read\"'",
+        "policies create readers -rules='acl = \"read\"' -> Created the policy",
         "policies update readers -description=Readers -> Policy updated",
         f"revoke -accessor-id={TOKEN} -> Revoked",
+    ],
+    "logins": [
+        "auth-methods create ci -config=@ci.json -> Created the auth method",
+        "auth-methods update ci -description=CI -> Updated the auth method",
+        "binding-rules create -method=ci -bind-name=web -selector='value.sub == a' -> Created the binding rule",
     ],
     "settings": [
         "config set LeafCertTTL=48h -> Configuration updated!",
@@ -84,6 +93,13 @@ STORIES = {
 ON_A_MACHINE = {"init", "server", "install", "workload", "ui"}
 
 
+def login_config():
+    key = ec.generate_private_key(ec.SECP256R1()).public_key()
+    pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
+    bounds = {"BoundIssuer": "https://ci.example", "BoundAudiences": ["caserver"]}
+    return json.dumps({"JWTValidationPubKeys": [pem], "ClaimMappings": {"sub": "sub"}, **bounds})
+
+
 def test_each_command_of_the_help_is_typed_here():
     listed = set(re.findall(r"(?m)^    (\w+)  ", group_help("")))
     told = {line.split()[0] for story in STORIES.values() for line in story} | ON_A_MACHINE
@@ -114,6 +130,7 @@ async def test_a_new_cluster_prints_no_noise(story, tmp_path, monkeypatch):
     Path("mesh.hcl").write_text('service "mail" { dns_names = ["mail.example"] }')  # noqa: ASYNC240 - one line
     async with simulated(tmp_path) as place:
         Path("eu.pem").write_text(Company.root(place.clock.now()).pem)  # noqa: ASYNC240 - as above
+        Path("ci.json").write_text(login_config())  # noqa: ASYNC240 - as above
         for line in STORIES[story]:
             command, _, result = line.partition(" -> ")
             printed = await place.run(f"caserver {command}")
