@@ -214,5 +214,4 @@ class SigningTrials:
         self._latest = result
         if self._clock.monotonic() + self._pause() < self._planned_at - PAUSE_MIN:
             self._health.doubt.set()  # the trial of a caller needs an earlier repetition than ``run`` has planned
-        node = self._log.leadership.node
-        self._warnings.update(fault._replace(reason=f"{node}: {fault.reason}") for fault in result.warnings)
+        self._warnings.update(result.warnings)

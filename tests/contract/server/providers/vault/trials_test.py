@@ -106,7 +106,8 @@ async def test_a_token_with_a_parent_is_named_until_the_file_has_a_lasting_one(v
         file.write_text(access.token(no_parent=False, period="700h"))
     async with vault_pair(vault, tmp_path, TokenFile="token") as members:
         for member, file in zip(members, files, strict=True):
-            assert f"{file} was created without -orphan" in (await member.reasons())["VaultTokenLimited"]
+            reason = (await member.reasons())["VaultTokenLimited"]  # its reader adds the name of the server
+            assert reason.startswith(f"the Vault token in TokenFile {file} was created without -orphan")
             assert degraded(member.server.authority) == {}
             file.write_text(access.token())
             assert await member.tried() == ABLE
