@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from msgspec import UNSET, UnsetType, structs
 
-from caserver.common.text.fields import Fault, Fields, fold, format_go_duration
+from caserver.common.text.fields import Fault, Fields, fold, format_go_duration, short_duration
 from caserver.common.text.setting import Setting, keys_of
 from caserver.pki.dns_names import COMMON_NAME_MAX, DOMAINS_MAX, common_name, domain_of
 from caserver.pki.post_quantum.parameters import CLASSICAL, LEAF_KEY_CHOICES, MLDSA, SETS, name_of
@@ -215,25 +215,28 @@ class ConfigReader:
         return [replace(self._undecoded[0], heading=heading), *self._undecoded[1:], *rest]
 
     def _check_lifetimes(self, effective: Effective) -> None:
+        """Each suggested value fits the other lifetimes, once those have their suggested values."""
         leaf, intermediate = effective.leaf_ttl, effective.intermediate_ttl
+        needed = 3 * min(max(leaf, _LEAF_TTL_MIN), LEAF_TTL_MAX)  # for the intermediate
         if leaf < _LEAF_TTL_MIN:
             self._lifetime("LeafCertTTL", leaf, "at least 1h", "leaf cert TTL must be greater or equal than 1h0m0s")
         elif leaf > LEAF_TTL_MAX:
             self._lifetime("LeafCertTTL", leaf, "at most 8760h", "leaf cert TTL must be less than 8760h0m0s")
         if intermediate < _INTERMEDIATE_TTL_MIN:
             heading = "Intermediate Cert TTL must be greater or equal than 3h"
-            self._lifetime("IntermediateCertTTL", intermediate, "at least 3h", heading)
-        elif intermediate < 3 * leaf and self.decoded("LeafCertTTL", "IntermediateCertTTL"):
-            least = format_go_duration(3 * leaf)
+            self._lifetime("IntermediateCertTTL", intermediate, f"at least {short_duration(needed)}", heading)
+        elif intermediate < needed and self.decoded("LeafCertTTL", "IntermediateCertTTL"):
+            least = format_go_duration(needed)
             heading = f"Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>={least})."
             self._lifetime("IntermediateCertTTL", intermediate, f"at least {least}", heading)
-        if effective.root_ttl < intermediate and self.decoded("RootCertTTL", "IntermediateCertTTL"):
+        longest = max(intermediate, needed) if self.decoded("LeafCertTTL") else intermediate
+        if effective.root_ttl < longest and self.decoded("RootCertTTL", "IntermediateCertTTL"):
             heading = (
                 "root cert TTL is set and is not greater than intermediate cert ttl. "
                 f"root cert ttl: {format_go_duration(effective.root_ttl)}, "
                 f"intermediate cert ttl: {format_go_duration(intermediate)}"
             )
-            least = format_go_duration(intermediate)
+            least = format_go_duration(longest)
             self._lifetime("RootCertTTL", effective.root_ttl, f"at least {least}", heading)
         if effective.rotation_period < _ROTATION_PERIOD_MIN:
             heading = "rotation period must be greater or equal than 1h0m0s"
