@@ -14,12 +14,13 @@ from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
-from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn_of_even_servers
+from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn, warn_of_even_servers
 from caserver.cli.printers.results import show_data
 from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.errors import ErrorCode
+from caserver.remedies import runbook
 
 if TYPE_CHECKING:
     from caserver.common.answers.servers import Autopilot, RaftConfiguration, RaftServer, ServerHealth
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
 _TEXT = format_flag("text", "json")
 _FORMAT = format_flag("table", "json")
 _LISTING = Action("list the servers")
+_TOLERANT_MIN = 3  # voters that survive a failure
 
 if TYPE_CHECKING:
 
@@ -170,12 +172,30 @@ def _remove_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if len(given) > 1:
         raise ActionFailed(Action("remove peer"), "cannot give both an address and id")
     api = API(parsed, environ)
+    ((name, value),) = given.items()
+    voters = _voters(api)  # afterwards, the server that answers may have stopped
     try:
         api.client.remove_peer(**api.query, **given)
     except ClientError as exc:
         raise _failed(api, Action("remove peer"), exc) from exc
-    ((name, value),) = given.items()
+    left = [each["Node"] for each in voters if value not in _names_of(each)]
+    if 0 < len(left) < min(len(voters), _TOLERANT_MIN):
+        only = f"only {' and '.join(left)} {'are' if left[1:] else 'is'} left"
+        warn([f"{only}, so the CA stops if one server fails; {runbook('servers', to='add a server')}"])
     show_data(parsed, {"Removed": value}, lambda _: f'Removed peer with {name} "{value}"')
+
+
+def _voters(api: API) -> list[RaftServer]:
+    """Return the voters that the addressed server knows; none if it cannot tell them."""
+    with suppress(CommandFailed, ClientError):  # the next request reports the reason
+        known = api.ask(None, routes.GET_OPERATOR_RAFT_CONFIGURATION, query={"stale": ""})
+        return [each for each in known["Servers"] if each["Voter"]]
+    return []
+
+
+def _names_of(server: RaftServer) -> tuple[str, ...]:
+    """Return the values of -id and -address that select a server."""
+    return server["Node"], server["Address"], server["Address"].rpartition(":")[0]
 
 
 def _autopilot(parsed: Parsed, environ: Mapping[str, str]) -> None:
