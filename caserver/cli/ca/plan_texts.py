@@ -116,7 +116,10 @@ def details(plan: Plan | None, *, dry_run: bool, with_ids: Callable[[str], str] 
     """Return the paragraphs of an escaped plan, without its warnings. ``with_ids`` gets no values of settings."""
     if not plan or not plan.get("Effect"):
         return []
-    return [*_changes(plan), *(advice(with_ids("\n".join(lines))) for lines in _paragraphs(plan, dry_run=dry_run) if lines)]
+    return [
+        *_changes(plan),
+        *(advice(with_ids("\n".join(lines))) for lines in _paragraphs(plan, dry_run=dry_run) if lines),
+    ]
 
 
 def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:

@@ -48,7 +48,7 @@ def test_list_peers_reports_errors_with_consuls_text(capsys: pytest.CaptureFixtu
     assert code == 1
     assert capsys.readouterr().err == (
         "Error getting peers: Failed to retrieve raft configuration: Unexpected response code: 500 (No cluster leader)\n"
-        "Find out why: caserver doctor\n"
+        f"Find out why: caserver doctor -http-addr={server.address}\n"
     )
 
 
@@ -175,7 +175,7 @@ def test_remove_peer_prints_the_answer_of_the_cluster(
 
     assert code == 1
     assert capsys.readouterr().err == "Error removing peer: Unexpected response code: 400 (no\nbut do this)\n"
-    assert (server.asked[0].method, server.asked[0].target) == ("DELETE", f"/v1/operator/raft/peer?{target}")
+    assert (server.asked[-1].method, server.asked[-1].target) == ("DELETE", f"/v1/operator/raft/peer?{target}")
 
 
 @pytest.mark.parametrize(
@@ -222,7 +222,7 @@ def test_add_peer_shows_new_progress_and_outlasts_an_election(capsys):
             "not confirmed after 0 s: n4 is not connected\nCorrect that, and repeat",
         ),
         ("no majority", 409, "Error adding peer: Unexpected response code: 409 (no majority)\n"),
-        ("method PUT not allowed", 405, "Upgrade every server, then run `caserver upgrade finish`"),
+        ("method PUT not allowed", 405, "Upgrade every server, then run `caserver upgrade finish -http-addr="),
     ],
 )
 def test_add_peer_ends_with_the_reason(body, status, message, capsys):
@@ -264,4 +264,19 @@ def test_remove_peer_at_a_former_release_says_to_finish_the_upgrade(capsys):
         server.answers("a running cluster cannot remove servers: its servers are the peer blocks", 400)
         assert main(["operator", "raft", "remove-peer", "-id=n1", f"-http-addr={server.address}"], {}) == 1
 
-    assert capsys.readouterr().err.endswith("then run `caserver upgrade finish`\n")
+    assert capsys.readouterr().err.endswith(f"then run `caserver upgrade finish -http-addr={server.address}`\n")
+
+
+@pytest.mark.parametrize("flag", ["-id=n1", "-address=10.0.0.1:8300", "-address=10.0.0.1"])
+@pytest.mark.parametrize(
+    ("voters", "start"),
+    [("123", "Warning: only n2 and n3 are left"), ("12", "Warning: only n2 is left"), ("1234", ""), ("23", "")],
+)
+def test_a_removal_warns_if_the_cluster_then_survives_no_failure(flag, voters, start, capsys):
+    servers = [{"Node": f"n{each}", "Address": f"10.0.0.{each}:8300", "Voter": each in voters} for each in "12345"]
+    with scripted_server() as server:
+        server.answers(json.dumps({"Servers": servers}))
+        assert main(["cluster", "remove", flag, f"-http-addr={server.address}"], {}) == 0
+
+    out, err = capsys.readouterr()
+    assert (out.startswith("Removed peer with "), err.partition(",")[0]) == (True, start)
