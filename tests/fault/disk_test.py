@@ -156,7 +156,7 @@ def test_a_port_in_use_is_named_with_the_remedy(alone: Cluster) -> None:
         said = refused(alone, node)
 
     assert f"{node.http_port}" in said
-    assert "stop the process that has the port" in said
+    assert "stop the process that has the port, or choose another one with -http-port or ports.http" in said
 
 
 @contextmanager

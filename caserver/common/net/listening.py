@@ -58,6 +58,14 @@ Protocol = asyncio.Protocol | asyncio.BufferedProtocol
 _Arrival = asyncio.Task[tuple[asyncio.WriteTransport, bool]]
 
 
+class CannotListen(OSError):
+    """An address cannot be bound. The program knows which of its settings names the ``address``."""
+
+    def __init__(self, number: int | None, reason: str, address: Address) -> None:
+        super().__init__(number, reason)
+        self.address = address
+
+
 class _Accepted(Struct):
     """An open connection."""
 
@@ -113,7 +121,7 @@ class Listening:
                 await self._bind(*self._address)
         except OSError as exc:
             self.close()
-            raise OSError(exc.errno, f"cannot listen on {self._shown}: {_reason(exc)}") from exc
+            raise CannotListen(exc.errno, f"cannot listen on {self._shown}: {_reason(exc)}", self._address) from exc
 
     async def _bind(self, host: str, port: int) -> None:
         loop = asyncio.get_running_loop()

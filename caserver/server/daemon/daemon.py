@@ -80,7 +80,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
     try:
         return asyncio.run(_serve(config, read or (lambda: config), restore))
     except (CaserverError, Corrupt, JournalFailed, OSError, ValueError) as exc:
-        _log.error("the agent cannot run", reason=explain(exc))
+        _log.error("the agent cannot run", reason=explain(exc, config.ports))
         return EXIT_REFUSED if isinstance(exc, Removed | Contradicted) else EXIT_FAILED
 
 
@@ -135,7 +135,7 @@ class _Agent:
                 await first(*ends, shielded(log.fatal), shielded(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
-                _log.error("the agent stops, it cannot continue", reason=explain(exc))
+                _log.error("the agent stops, it cannot continue", reason=explain(exc, self._first_config.ports))
                 return EXIT_REFUSED if isinstance(exc, Contradicted) else EXIT_FAILED
             notify(os.environ, "STOPPING=1")
             if log.leadership.is_removed:

@@ -11,8 +11,11 @@ from typing import NoReturn
 import structlog
 
 from caserver.common.environment import Clock
+from caserver.common.net.listening import CannotListen
+from caserver.common.net.unix_socket import UnixSocket
 from caserver.common.telemetry import logs
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.listeners import Ports
 
 EXIT_FAILED = 1
 # New objects before a collection of the youngest generation; such collections before one of the next generation; and so on.
@@ -27,10 +30,7 @@ _REMEDIES = {
     errno.EDQUOT: "raise the quota of the disk of data_dir and start again: nothing that was acknowledged is lost",
     errno.EIO: _DISK_FAILED,
     errno.EROFS: _DISK_FAILED,
-    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600), or use a port above 1023",
-    errno.EADDRINUSE: "stop the process that has the port, or choose another one: -http-port or ports.http for the API, "
-    "server_port and forward_port in the peer blocks for the other servers",
-    errno.EADDRNOTAVAIL: "set bind_addr or client_addr to an address of this machine",
+    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600)",
 }
 
 _log = structlog.get_logger("caserver.agent")
@@ -47,10 +47,34 @@ def configure_logs(config: AgentConfig, clock: Clock) -> None:
     )
 
 
-def explain(error: BaseException) -> str:
+def explain(error: BaseException, ports: Ports) -> str:
     """Return the message of an error; errors of the system get a remedy."""
-    remedy = _REMEDIES.get(error.errno) if isinstance(error, OSError) and error.errno is not None else None
+    if isinstance(error, CannotListen):
+        remedy = _listen_remedy(error, ports)
+    else:
+        remedy = _REMEDIES.get(error.errno or 0) if isinstance(error, OSError) else None
     return f"{error}; {remedy}" if remedy else str(error)
+
+
+def _listen_remedy(error: CannotListen, ports: Ports) -> str | None:
+    """Name the settings of the one listener that failed. Each listener has a port of its own."""
+    if isinstance(error.address, UnixSocket):
+        return {
+            errno.EADDRINUSE: "stop the process that has the socket, or choose another path",
+            errno.EACCES: "let the user of the agent write to the directory of the socket",
+            errno.ENOENT: "create the directory of the socket",
+        }.get(error.errno or 0)
+    address, port = {
+        ports.http: ("client_addr or addresses.http", "-http-port or ports.http"),
+        ports.https: ("client_addr or addresses.https", "-https-port or ports.https"),
+        ports.server: ("bind_addr", "server_port in its `peer` block, on all servers"),
+        ports.forward: ("bind_addr", "forward_port in its `peer` block, on all servers"),
+    }[error.address[1]]
+    return {
+        errno.EADDRINUSE: f"stop the process that has the port, or choose another one with {port}",
+        errno.EACCES: f"choose a port above 1023 with {port}",
+        errno.EADDRNOTAVAIL: f"set {address} to an address of this machine",
+    }.get(error.errno or 0)
 
 
 def end_at_once(reason: str) -> NoReturn:
