@@ -1,7 +1,7 @@
 """The rules of health, without I/O. The servers apply them; a command does so only for a server of an older release.
 
 * ``codes``: every finding, with its severity and its usual remedy; begin there. ``ready_codes``: its first part.
-  ``faults``: how a part of a server reports one. ``quorum``: the remedies without a leader.
+  ``faults``: how a part of a server reports one. ``quorum``: the remedies that depend on the majority.
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
   ``consequences``: the causes of findings. ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.

@@ -110,6 +110,11 @@ CODES = READY_CODES | {
         grace=GRACE,
         alert="ServerBehind",
     ),
+    "DataLost": Code(
+        "Files in the data directory of a running server were deleted, moved or replaced. It works only from its memory.",
+        outside("stop no server yet").then(run("status", to="see the repair for this cluster")),
+        names_server=True,
+    ),
     "ChainsRejected": Code(
         "Services reject new leaves, or will soon. The finding names the root and the cause.", _FETCH_ROOTS
     ),

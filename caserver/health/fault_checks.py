@@ -7,17 +7,29 @@ from collections.abc import Mapping
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Facts
 from caserver.health.faults import Fault
+from caserver.health.quorum import replace_data
 from caserver.pki.checks import Check
 from caserver.remedies import Remedy, run
 
 CA = "CA"
 HERE = "this server"
+DATA_LOST = "DataLost"
 
 
 def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
     """Return the finding for a fault that ``server`` has reported."""
     remedy = _with_precautions(fault, fault.remedy or usual_remedy(fault.code, server), facts)
+    if fault.code == DATA_LOST:
+        remedy = _replace_data(server, facts)
     return finding(fault.code, name, f"{fault.code}: {fault.reason}", remedy, lasted=fault.lasted)
+
+
+def _replace_data(server: str, facts: Facts) -> Remedy:
+    if not facts.servers:  # only the leader knows whether the other servers can take over
+        return outside("stop no server, and repair the connection to the leader first")
+    lost = sum(any(fault.code == DATA_LOST for fault in each.faults) for each in facts.conditions)
+    down = [each["Name"] for each in facts.servers if not each["Healthy"]]
+    return replace_data(server, servers=len(facts.servers), lost=lost, down=[name for name in down if name != server])
 
 
 def _with_precautions(fault: Fault, remedy: Remedy, facts: Facts) -> Remedy:

@@ -1,4 +1,4 @@
-"""The remedies for a cluster without a leader. Advice for one server alone could mean to wait for a leader that cannot come."""
+"""The remedies that depend on the quorum. Advice for one server alone could mean to wait for a leader that cannot come."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from caserver.health.faults import Fault
-from caserver.remedies import Remedy, outside, runbook
+from caserver.remedies import Remedy, outside, run, runbook
 
 _RECOVERY = runbook("lost-majority", to="recover the cluster")
 
@@ -60,6 +60,21 @@ def no_leader(here: str, members: Sequence[Member]) -> Fault:
     if possible - len(stopped) < quorum:
         remedy = remedy.otherwise(_RECOVERY, _for_good(stopped))
     return Fault("NoLeader", reason, remedy)
+
+
+def replace_data(server: str, *, servers: int, lost: int, down: Sequence[str]) -> Remedy:
+    """Return the remedy for a running server without its files. ``lost`` servers have this fault, including this one.
+
+    Without a majority of intact disks, a restart could end the CA, so the state in memory is saved first.
+    """
+    if servers - lost > servers // 2:
+        stop = outside(f"stop {server} and move the remaining files out of its data_dir")
+        repair = (_start(down).then(stop) if down else stop).then(runbook("lost-server"))
+    else:
+        backup = outside("stop no server").then(run("backup", to="save the state from memory"))
+        repair = backup.then(runbook("restore", to="start a new cluster from that backup"))
+    undo = outside("undo that").given("if the directory was moved or unmounted, or got another owner or mode")
+    return undo.otherwise(repair, "if the files were deleted or replaced")
 
 
 def _for_good(names: Sequence[str]) -> str:

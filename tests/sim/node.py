@@ -162,6 +162,7 @@ class SimRaft:
     """The Raft server on the one loop of the simulation (port ``Raft``)."""
 
     silent_for = 0.0
+    lost_files = ()
 
     def __init__(self, log: SimLog) -> None:
         self._log = log

@@ -152,6 +152,9 @@ class Health:
             found.append(
                 Fault("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs")
             )
+        if files := ", ".join(self._raft.lost_files):
+            reason = f"{leadership.node} could not start again, because files in its data_dir are missing or changed"
+            found.append(Fault("DataLost", f"{reason}: {files}"))
         if missing := keys_in_state(self._log.state).difference(self._keys.key_ids):
             keys = ", ".join(sorted(missing))
             found.append(

@@ -20,8 +20,10 @@ from msgspec import Struct, field
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, InlineWorkers, release
+from caserver.common.net.listening import CannotListen
 from caserver.common.workers import ThreadWorkers
 from caserver.errors import Corrupt, NotLeader, Unavailable
+from caserver.remedies import outside, run
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import FIRST_FRAMES, Membership
 from caserver.server.keys.raft_keys import RaftKeys
@@ -44,6 +46,7 @@ from caserver.server.raft.replicated_log import ReplicatedLog, Watchers, unconfi
 from caserver.server.raft.status import RaftStatus
 from caserver.server.raft.storage.data_dir import DataDir
 from caserver.server.raft.storage.disk import MemoryDisk, PosixDisk
+from caserver.server.raft.storage.file_names import LIVE_FILES
 from caserver.server.raft.storage.journal import Journal
 from caserver.server.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
@@ -53,6 +56,7 @@ State = TypeVar("State")
 Result = TypeVar("Result")
 Selected = TypeVar("Selected")
 T = TypeVar("T")
+_Disk = PosixDisk | MemoryDisk
 
 _STOPPED = "this Raft server has stopped"
 # After each system call the Raft thread waits for the interpreter, up to this long while the main thread computes. A round
@@ -127,6 +131,7 @@ class RaftThread(Generic[Command, State, Result]):
         self._notice_sent = False
         self._closing = False  # the Raft loop takes no calls any more
         self._active_at: float | None = None  # monotonic
+        self.lost_files: tuple[str, ...] = ()  # see the port ``Raft``; only the Raft thread sets it
         self._idle = Leadership(node=settings.node, leader=None, term=0, is_leader=False)
         self._watchers: Watchers[State] = Watchers(lambda: (self.state, self.leadership))
         self._main: asyncio.AbstractEventLoop | None = None
@@ -340,7 +345,7 @@ class RaftThread(Generic[Command, State, Result]):
             log: ReplicatedLog[Command, State, Result] = ReplicatedLog(
                 self._machine, clock=self._clock, workers=workers, on_change=self._notice_change
             )
-            await self._drive(log, data, ready)
+            await self._drive(log, disk, data, ready)
         finally:
             self._closing = True
             if isinstance(workers, ThreadWorkers):
@@ -348,7 +353,7 @@ class RaftThread(Generic[Command, State, Result]):
             disk.close()
 
     async def _drive(
-        self, log: ReplicatedLog[Command, State, Result], data: DataDir, ready: asyncio.Future[None]
+        self, log: ReplicatedLog[Command, State, Result], disk: _Disk, data: DataDir, ready: asyncio.Future[None]
     ) -> None:
         settings, membership = self._settings, data.membership(on_fault=log.fail)
         membership.frames = settings.frames
@@ -401,7 +406,7 @@ class RaftThread(Generic[Command, State, Result]):
         self._calls = Mailbox(asyncio.get_running_loop(), after=log.turn_now)
         self._log, self._streams = log, streams
         self._call_main(settle, ready, None)
-        upkeep = asyncio.get_running_loop().create_task(self._keep_up(log, stored))
+        upkeep = asyncio.get_running_loop().create_task(self._keep_up(log, disk, stored))
         try:
             await self._until_quit(log)
         finally:
@@ -438,7 +443,7 @@ class RaftThread(Generic[Command, State, Result]):
             host, port = self._settings.bind
             reason = f"cannot listen for other servers on {host}:{port}: {exc.strerror or exc}"
             if needed:
-                raise OSError(exc.errno, reason) from exc
+                raise CannotListen(exc.errno, reason, self._settings.bind) from exc
             _log.warning("no server can be added", reason=reason)
             return False
         self._address = streams.address
@@ -463,16 +468,29 @@ class RaftThread(Generic[Command, State, Result]):
             on_defect=log.fail,
         )
 
-    async def _keep_up(self, log: ReplicatedLog[Command, State, Result], stored: StoredKeys[State]) -> None:
-        """Show that the thread works, and keep the report of stored keys up to date."""
+    async def _keep_up(
+        self, log: ReplicatedLog[Command, State, Result], disk: _Disk, stored: StoredKeys[State]
+    ) -> None:
+        """Show that the thread works, and keep the reports of lost files and of stored keys up to date."""
         try:
             while True:
                 self._active_at = self._clock.monotonic()
+                self._note_lost(disk.lost(LIVE_FILES))
                 if stored.update():
                     log.compact()
                 await self._clock.sleep(UPDATE_SECONDS)
         except Exception as exc:  # noqa: BLE001 - after any exception the server must stop
             log.fail(exc)
+
+    def _note_lost(self, files: tuple[str, ...]) -> None:
+        former, self.lost_files = self.lost_files, files
+        if files and files != former:
+            _log.error(
+                "files of the data directory are missing or changed",
+                data_dir=str(self._settings.data_dir),
+                files=", ".join(files),
+                remedy=str(outside("stop no server yet").then(run("status", to="see the repair for this cluster"))),
+            )
 
     async def _until_quit(self, log: ReplicatedLog[Command, State, Result]) -> None:
         """Return when ``stop`` is called; raise the reason if the log fails."""

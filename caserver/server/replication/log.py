@@ -58,6 +58,10 @@ class Raft(Protocol):
     def silent_for(self) -> float:
         """Seconds since it last answered; it grows while the disk hangs."""
 
+    @property
+    def lost_files(self) -> tuple[str, ...]:
+        """The files of the data directory that another program has deleted, moved or replaced."""
+
     async def status(self) -> RaftStatus:
         """Return its status and measurements; Unavailable if it has ended."""
 

@@ -1,6 +1,10 @@
 """Servers stop, hang and lose their data, as in the drills. These faults need real processes and real time."""
 
 import json
+import re
+import shutil
+import socket
+from contextlib import chdir
 from functools import partial
 
 import pytest
@@ -9,7 +13,7 @@ from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 from tests.testkit.operator.reading import of_status
 from tests.testkit.operator.real import real
 from tests.testkit.operator.terminal import typed
-from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, wait_for
+from tests.testkit.processes.cluster import ACL_SETTINGS, LOOPBACK, MANAGEMENT, Cluster, wait_for
 
 pytestmark = pytest.mark.slow
 LOST = r"lost|gone|no data"  # conditions that are true of a machine without its disk
@@ -135,3 +139,69 @@ def test_a_new_cluster_that_lacks_a_server_gets_only_the_advice_to_start_it(tmp_
 
     assert "start ca3" in of_status(status).text
     assert [check for check in checks if check["Severity"] == "failure" and "start ca3" not in check["Remedy"]] == []
+
+
+@pytest.mark.parametrize("setting", ["http", "https", "server_port", "forward_port"])
+def test_a_taken_port_is_named_by_its_own_setting(place, setting):
+    _, node = others(place)
+    place.cluster.stop(node)
+    config = json.loads(node.config_file.read_text())
+    ports = {key: config["ports"][key] for key in ("http", "https")} | config["peer"][node.name]
+
+    with socket.create_server((LOOPBACK, ports[setting])):
+        place.start(node)
+        wait_for("the refusal", lambda: not node.running or None)
+
+    refusal = node.log.splitlines()[-1]
+    assert re.findall(r"(?<=ports\.)\w+|\w+_port", refusal) == [setting]
+
+
+def test_each_server_whose_data_is_deleted_is_named(place):
+    leader, follower = others(place)
+    shutil.rmtree(follower.data_dir)
+    (leader.data_dir / "node.json").unlink()
+
+    for node, files in ((follower, "node.json, raft.log"), (leader, "node.json")):
+        place.cluster.wait_for_log("files of the data directory are missing or changed", node)
+        printed = typed(["doctor"], {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT})
+        assert printed.code
+        assert re.search(rf"{node.name} could not start again[^:]*: {files}", " ".join(printed.text.split()))
+
+
+async def test_a_data_directory_that_was_moved_goes_back(place):
+    leader, _ = others(place)
+    moved = leader.data_dir.rename(leader.data_dir.with_name("moved"))
+    place.cluster.wait_for_log("files of the data directory are missing or changed", leader)
+
+    await Operator(place, Hand("undo", partial(moved.rename, leader.data_dir)), facts=["was moved"]).repair()
+
+    place.restart(leader)
+    place.cluster.wait_ready()
+
+
+async def test_a_running_server_whose_data_is_deleted_rejoins(place):
+    _, lost = others(place)
+    (lost.data_dir / "raft.log").unlink()
+    place.cluster.wait_for_log("files of the data directory are missing or changed", lost)
+
+    def rejoin():
+        lost.extra = ["-rejoin"]
+        place.start(lost)
+        place.cluster.wait_for_log("promoted to voter", lost)
+
+    stop = Hand(rf"\bstop {lost.name}\b.*move", partial(place.lose, lost))
+    await Operator(place, stop, facts=["deleted"], runbooks={"lost-server": rejoin}).repair()
+
+
+async def test_without_a_majority_of_data_directories_the_state_is_saved_first(place, tmp_path):
+    for node in others(place):
+        shutil.rmtree(node.data_dir)
+        place.cluster.wait_for_log("files of the data directory are missing or changed", node)
+    operator = Operator(place, wrong(r"\b(restart|stop) ca"), facts=["deleted"], runbooks={"restore": None})
+
+    with chdir(tmp_path):
+        await operator.repair()
+
+    (backup,) = tmp_path.glob("*.snap")
+    assert not typed(["backup", "inspect", str(backup)], {}).code
+    assert operator.runbook == "restore"

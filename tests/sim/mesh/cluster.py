@@ -263,6 +263,7 @@ class _Log:
     """The log as one process sees it (ports ``Log`` and ``Raft``)."""
 
     silent_for = 0.0
+    lost_files = ()
     leadership: Leadership
 
     def __init__(self, cluster: Cluster, server: Server, state: CAState) -> None:

@@ -24,6 +24,7 @@ class FakeRaft:
         self.usurper: str | None = None  # this server takes over instead of the chosen one
         self.asked = 0
         self.silent_for = 0.0  # seconds
+        self.lost_files = ()
         self.announced = 0  # index
 
     def announce(self, index: int) -> None:

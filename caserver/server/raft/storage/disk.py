@@ -13,6 +13,7 @@ import errno
 import fcntl
 import os
 import stat
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -43,6 +44,10 @@ class _Appended(Struct):
         self.size = max(self.size, self.end + written)
         self.end += len(data)
 
+    def is_file(self, found: os.stat_result) -> bool:
+        """Return whether ``found`` describes this file, with the size that this process gave it."""
+        return os.path.samestat(found, os.fstat(self.descriptor)) and found.st_size == self.size
+
 
 class PosixDisk:
     """Files of one directory, made if missing; OSError if others may write into it.
@@ -65,6 +70,7 @@ class PosixDisk:
         self._directory = directory
         self._appending: dict[str, _Appended] = {}
         self._unlisted: set[str] = set()  # files whose directory entry is not durable yet
+        self._seen: set[str] = set()  # files that ``lost`` has found
         self._lock: int | None = None
         # Open from the start, so that no write fails because all descriptors are in use.
         self._listing: int | None = self._open_listing()
@@ -122,6 +128,21 @@ class PosixDisk:
             return
         self._forget(name)
         self._appending[name] = file
+
+    def lost(self, names: Iterable[str]) -> tuple[str, ...]:
+        """Return the files that an earlier call has found, and that a new process would not find as they were written.
+
+        Appends to a deleted or replaced file succeed, so no error tells of the loss. Call it on the thread that appends.
+        """
+        return tuple(filter(self._is_lost, names))
+
+    def _is_lost(self, name: str) -> bool:
+        try:
+            found = (self._directory / name).stat()
+        except OSError:
+            return name in self._seen
+        self._seen.add(name)
+        return name in self._appending and not self._appending[name].is_file(found)
 
     def lock(self) -> None:
         """Lock the directory until ``close``; BlockingIOError if another process holds it."""
@@ -235,6 +256,10 @@ class MemoryDisk:
         self._files.pop(name, None)
         if data is not None:
             self._files[name] = bytearray(data)
+
+    def lost(self, names: Iterable[str]) -> tuple[str, ...]:
+        """Return no file: no other program can change this disk."""
+        return ()
 
     def lock(self) -> None:
         """Lock the disk; BlockingIOError if it is locked."""

@@ -1,8 +1,10 @@
 import errno
 import os
 import resource
+import shutil
 import stat
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -146,6 +148,46 @@ class TestPosixDisk:
         disk.close()
 
         assert disk.read("log") == b"a" * 4000 + b"b" * 96
+
+
+class TestLostFiles:
+    NAMES = ("marker", "log", "snapshot")
+
+    @pytest.fixture
+    def disk(self, tmp_path):
+        with closing(PosixDisk(tmp_path / "data")) as disk:
+            disk.replace("marker", b"{}")
+            disk.append("log", b"entry")
+            assert disk.lost(self.NAMES) == ()  # there has never been a snapshot
+            yield disk
+
+    def test_the_own_writes_of_a_server_lose_nothing(self, disk):
+        disk.replace("marker", b"{ }")
+        disk.replace("log", b"compacted")
+        assert disk.lost(self.NAMES) == ()
+        disk.append("log", bytes(100_000))
+        assert disk.lost(self.NAMES) == ()
+
+    def test_a_deleted_file_is_lost_until_it_is_written_again(self, disk, tmp_path):
+        (tmp_path / "data/marker").unlink()
+        assert disk.lost(self.NAMES) == ("marker",)
+        disk.replace("marker", b"{}")
+        assert disk.lost(self.NAMES) == ()
+
+    def test_a_moved_directory_is_lost_until_it_returns(self, disk, tmp_path):
+        moved = (tmp_path / "data").rename(tmp_path / "moved")
+        assert disk.lost(self.NAMES) == ("marker", "log")
+        moved.rename(tmp_path / "data")
+        assert disk.lost(self.NAMES) == ()
+
+    def test_a_copy_in_the_place_of_the_log_gets_no_further_entries(self, disk, tmp_path):
+        shutil.copytree((tmp_path / "data").rename(tmp_path / "moved"), tmp_path / "data")
+        assert disk.lost(self.NAMES) == ("log",)
+
+    def test_a_log_that_was_emptied_is_lost(self, disk, tmp_path):
+        (tmp_path / "data/log").write_bytes(b"")
+        disk.append("log", b"next")
+        assert disk.lost(self.NAMES) == ("log",)
 
 
 class TestMemoryDisk:
