@@ -62,6 +62,11 @@ class Remedy(NamedTuple):
         first, *rest = self.steps
         return Remedy((first._replace(condition=condition), *rest))
 
+    def on(self, server: str) -> Remedy:
+        """Return this remedy with the server on which its first step is taken, for a reader at any other machine."""
+        first, *rest = self.steps
+        return Remedy((first._replace(text=f"on {server}, {first.text}"), *rest))
+
     @property
     def command(self) -> str:
         """The command that completes the repair; empty if the last step is no command, or only an alternative."""

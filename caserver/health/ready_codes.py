@@ -175,11 +175,11 @@ READY_CODES = {
     ),
     "AuditFailed": Code(
         "The server cannot write to the file of its audit trail.",
-        outside("on {server}, make room for the audit trail, or correct its permissions"),
+        outside("on {server}, repair the cause that the finding names; the server tries again every second"),
     ),
     "BackupOverdue": Code(
         "An [automatic backup](snapshots.md#automatic-backups) is due, but it fails or hangs.",
-        outside("on {server}, make room for the backups, or correct snapshot.dir").then(
+        outside("on {server}, repair the cause that the finding names").then(
             wait(BACKUP_RETRY_MAX + 1, until="that server has tried again")
         ),
         alert="BackupOverdue",
@@ -217,7 +217,7 @@ READY_CODES = {
     "HoldersNotStored": Code(
         "This server cannot write its records of holders. If no server has stored them, some holders are unknown "
         "after a restart of all servers.",
-        outside("on {server}, make room in data_dir, or correct its permissions; the server tries again every 30 s"),
+        outside("on {server}, repair the cause that the finding names; the server tries again every 30 s"),
     ),
     "HTTPSFilesRejected": Code(
         "A certificate, key or CA file for HTTPS is missing or unusable. The server keeps using the files that it "

@@ -125,7 +125,7 @@ def test_a_missing_directory_is_reported_at_the_start(tmp_path: Path) -> None:
         (node,) = cluster
         assert node.process is not None
         assert node.process.wait(timeout=HANG_LIMIT) == 1
-        assert "this directory does not exist; create it" in node.log
+        assert "this directory does not exist; create the directory" in node.log
 
 
 def test_the_trail_of_a_single_server_is_verified_with_its_generated_secret(tmp_path: Path) -> None:

@@ -90,6 +90,7 @@ ROOMS = {
         "note_codes",
         "join_string",
         "joining_again",
+        "file_remedies",
         "holder_times",
         "host_times",
         "pod_times",

@@ -164,7 +164,7 @@ class Screen:
         if not backups["Enabled"]:
             return "no automatic backups"
         if not backups["LastAt"]:
-            return f"automatic; {status['Node']} has not written one yet"
+            return f"automatic; {status['Node']} has no backup yet"
         return f"automatic; {status['Node']} wrote the last one {relative(backups['LastAt'], self._seen.now)}"
 
     def _rotation(self, rotation: RotationStatus) -> str:

@@ -61,7 +61,7 @@ class Audit:
     @property
     def faults(self) -> tuple[Fault, ...]:
         """A fault while lines cannot be written."""
-        return () if self._trail is None or self._trail.fault is None else (Fault("AuditFailed", self._trail.fault),)
+        return () if self._trail is None or self._trail.fault is None else (self._trail.fault,)
 
     @property
     def seq(self) -> int:
@@ -117,7 +117,7 @@ class Audit:
     @property
     def blocked_by(self) -> str | None:
         """Return why no leaf may be issued: required lines cannot be written."""
-        return None if self._trail is None or not self._trail.blocks else self._trail.fault
+        return next((fault.reason for fault in self.faults), None) if self._trail and self._trail.blocks else None
 
     def delivered(self, caller: Caller, leaf: IssuedLeaf) -> bool:
         """Whether ``delivering`` has nothing to write."""

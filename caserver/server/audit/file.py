@@ -15,6 +15,8 @@ import stat
 from pathlib import Path
 
 from caserver.common.environment import Clock
+from caserver.common.file_remedies import UnusableFile, write_problem, write_remedy
+from caserver.remedies import Remedy, outside
 from caserver.server.audit.chain import OPENED, End, parse, record, sealed
 from caserver.server.config.audit_settings import STDOUT
 from caserver.server.keys.audit_keys import AuditKeys
@@ -43,14 +45,25 @@ class AuditFile:
         """The sequence number of the last line written."""
         return 0 if self._end is None else self._end.seq
 
+    @property
+    def server(self) -> str:
+        """The name of the server that writes the file."""
+        return self._server
+
+    def explained(self, error: OSError) -> tuple[str, Remedy]:
+        """Return the problem and the remedy for an error of ``open`` or ``write``. It does not block."""
+        if self._path is None:
+            return write_problem(error, STDOUT), outside("repair the program or file that gets the server's output")
+        return write_problem(error, self._path), write_remedy(error, self._path)
+
     def open(self) -> None:
-        """Open or create the file and find the end of the chain; the OSError names the remedy."""
+        """Open or create the file and find the end of the chain; OSError."""
         if self._path is None:
             self._descriptor, self._unannounced, self._end = os.dup(1), b"", self._end or End()
             return
         if not self._path.parent.is_dir():
-            problem = "audit.file: this directory does not exist; create it for the user that the agent runs as"
-            raise FileNotFoundError(errno.ENOENT, problem, str(self._path.parent))
+            remedy = outside(f"create the directory {self._path.parent} for the user of the server")
+            raise UnusableFile(errno.ENOENT, "this directory does not exist", self._path.parent, remedy)
         self._descriptor = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, _MODE)
         try:
             found, self._unannounced = self._inspected(self._path, self._descriptor)
@@ -120,13 +133,12 @@ class AuditFile:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as exc:
-            problem = "audit.file: another process writes this file; give each server a file of its own"
-            raise BlockingIOError(exc.errno, problem, str(path)) from exc
+            remedy = outside("give each server a file of its own")
+            raise UnusableFile(errno.EWOULDBLOCK, "another process writes this file", path, remedy) from exc
         end, rest = _last_line(descriptor)
         if end is None and not _BEGINNING.startswith(rest.lstrip(b"\0").partition(b"\n")[0][: len(_BEGINNING)]):
-            raise FileExistsError(
-                errno.EEXIST, "audit.file: this file is not an audit trail; name another one", str(path)
-            )
+            remedy = outside("name another one in audit.file, or move this file away")
+            raise UnusableFile(errno.EEXIST, "this file is not an audit trail", path, remedy)
         return end, rest
 
 

@@ -13,9 +13,11 @@ import contextlib
 
 import structlog
 
-from caserver.common.awaiting import shielded, within
+from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.environment import Clock, Workers
 from caserver.errors import Unavailable
+from caserver.health.faults import Fault
+from caserver.remedies import Remedy, outside
 from caserver.server.audit.chain import record
 from caserver.server.audit.file import AuditFile
 
@@ -23,7 +25,10 @@ HELD_MAX = 20_000  # waiting records
 HELD_BYTES_MAX = 16 << 20  # the same in bytes
 GATHERED = 0.05  # seconds for which records are collected, unless lines are required
 RETRY = 1.0  # seconds after a failed write
+LOOK = 5.0  # seconds without a record after which the trail checks that it still has its file
 STALLED = 5.0  # seconds after which a write counts as failed
+
+_REPAIR_DISK = outside("repair the disk of audit.file")
 
 _log = structlog.get_logger("caserver.audit")
 
@@ -35,7 +40,7 @@ class Trail:
         """``workers`` must be a separate thread. ``required``: callers wait for ``written``."""
         self.required = required
         self.seq = 0  # sequence number of the last line written
-        self.fault: str | None = None  # why lines cannot be written now
+        self.fault: Fault | None = None  # why lines cannot be written now
         self._file = file
         self._workers = workers
         self._clock = clock
@@ -65,7 +70,9 @@ class Trail:
 
     async def written(self) -> None:
         """Wait until all lines are in the file; Unavailable if they cannot be written."""
-        fault = self.fault or ("the audit trail is not written: too many lines are waiting" if self._lost else None)
+        if self.fault is not None:
+            raise Unavailable(self.fault.reason)
+        fault = "the audit trail is not written: too many lines are waiting" if self._lost else None
         if fault is None and self._latest is not None and not self._latest.done():
             fault = await shielded(self._latest)
         if fault is not None:
@@ -78,7 +85,7 @@ class Trail:
             if self.fault is not None:
                 await self._clock.sleep(RETRY)
                 continue
-            await self._given.wait()
+            await wait_at_most(self._clock, LOOK, self._given.wait())
             if not self.required:
                 await self._clock.sleep(GATHERED)
 
@@ -106,26 +113,26 @@ class Trail:
         with contextlib.suppress(OSError):  # TimeoutError is one, too
             await within(self._clock, STALLED, shielded(writing))
         if not writing.done():
-            self._fail(written, f"no line was written for {STALLED:g} s: the disk hangs")
+            self._fail(written, f"no line was written for {STALLED:g} s: the disk hangs", _REPAIR_DISK)
             await asyncio.wait((writing,))
         try:
             writing.result()
         except OSError as exc:
             self._records[:0], self._batch = self._batch, []
             self._bytes = sum(map(len, self._records))
-            self._fail(written, str(exc))
+            self._fail(written, *self._file.explained(exc))
             return
         self.seq = self._file.seq
         if not written.done():
             written.set_result(None)
         self._recover()
 
-    def _fail(self, written: asyncio.Future[str | None], reason: str) -> None:
+    def _fail(self, written: asyncio.Future[str | None], reason: str, remedy: Remedy) -> None:
         if self.fault is None:
-            _log.error("the audit trail is not written", reason=reason)
-        self.fault = f"the audit trail is not written: {reason}"
+            _log.error("the audit trail is not written", reason=reason, remedy=str(remedy))
+        self.fault = Fault("AuditFailed", f"the audit trail is not written: {reason}", remedy.on(self._file.server))
         if not written.done():
-            written.set_result(self.fault)
+            written.set_result(self.fault.reason)
 
     def _recover(self) -> None:
         if self._lost:

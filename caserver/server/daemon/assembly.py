@@ -148,7 +148,7 @@ def assemble(
             *audit.faults,
             *schedule.faults(),
             *secret_faults(),
-            *([Fault("HoldersNotStored", receipts.storage_fault)] if receipts.storage_fault else []),
+            *([receipts.storage_fault] if receipts.storage_fault else []),
             *([Fault("HTTPSFilesRejected", reason)] if (reason := https_fault()) else []),
             *upkeep.faults,
             *authority.faults_of_others(named=named),

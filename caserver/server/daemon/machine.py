@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
+from caserver.errors import InvalidConfig
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.trail import Trail
 from caserver.server.ca_settings.configuration import CAConfiguration
@@ -53,13 +54,17 @@ RaftLog = RaftThread[Command, CAState, Result]
 async def start_trail(
     config: AgentConfig, stack: AsyncExitStack, supervisor: Supervisor, *, keys: AuditKeys, clock: Clock
 ) -> Trail | None:
-    """Start the audit trail if one is configured; OSError if its file cannot be opened."""
+    """Start the audit trail if one is configured; InvalidConfig if its file cannot be opened."""
     if config.audit.file is None:
         return None
     file = AuditFile(config.audit.file, server=config.node_name, keys=keys, clock=clock)
     worker = ThreadWorkers(1)
     stack.callback(worker.close)
-    await worker.run(file.open)
+    try:
+        await worker.run(file.open)
+    except OSError as exc:
+        problem, remedy = file.explained(exc)
+        raise InvalidConfig(f"audit.file: {problem}").with_remedy(remedy) from exc
     trail = Trail(file, workers=worker, clock=clock, required=config.audit.required)
 
     async def stop() -> None:

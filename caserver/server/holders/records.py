@@ -20,6 +20,7 @@ from msgspec.structs import asdict, replace
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.long_work import Steps, at_once, in_turns
+from caserver.health.faults import Fault
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.holders.attendance import Attendance, AttendanceTable, OwnContacts
 from caserver.server.holders.census import Census
@@ -104,7 +105,7 @@ class Records(ABC):
         self._started_at = clock.monotonic()
         self._began_at = clock.now().timestamp()  # as in ``ReceiptPage``
         self._expiry_max = inf  # no record that ends later counts as expired, whatever the clock says
-        self.storage_fault = ""  # why the last write of these records has failed
+        self.storage_fault: Fault | None = None  # why the last write of these records has failed
 
     def note(self, leaf: _Leaf, holder: str = "", *, cached: bool = False) -> None:
         """Note that ``holder`` got a leaf, or nobody. ``cached``: it came from the cache; otherwise it is new."""

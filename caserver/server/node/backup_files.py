@@ -70,6 +70,7 @@ class Backup(Struct, frozen=True):
     """A file that a restore accepts."""
 
     path: Path
+    size: int  # bytes
     at: datetime
     essentials: tuple[object, ...]
     decisions: Decisions
@@ -79,6 +80,18 @@ class Backup(Struct, frozen=True):
     first_cluster_id: str | None
     author: tuple[str | None, int]  # see ``state.machine.inheritance``
     needs: NewestBackup
+
+    @property
+    def number(self) -> int:
+        """The running number in the name of the file."""
+        return int(self.path.stem.rpartition("-")[2])
+
+    def is_stored(self) -> bool:
+        """Whether the file still exists with its size; OSError if the disk does not tell."""
+        try:
+            return self.path.stat().st_size == self.size
+        except (FileNotFoundError, NotADirectoryError):
+            return False
 
     def is_ahead_of(self, state: CAState) -> bool:
         """Whether a state of the same CA lacks changes of this backup, and no later restore explains that."""
@@ -124,6 +137,7 @@ class BackupFiles(Struct, frozen=True):
         *,
         replaces: bool = False,
         inherited: set[Path] | None = None,
+        after: int = 0,
     ) -> Backup:
         """Write and verify a backup; only then remove all but ``retain``. OSError or InvalidArchive.
 
@@ -132,6 +146,8 @@ class BackupFiles(Struct, frozen=True):
 
         A file of the cluster that this one began from is never removed: that cluster may still run, and share the directory.
         ``inherited`` collects such files, so that each is read once.
+
+        The number of the file is above ``after``, too: a file that was moved away may return, and must not look newer.
         """
         former = self._numbered(".snap")
         for _, draft in self._numbered(f".snap{DRAFT}"):  # left by a crash
@@ -140,7 +156,8 @@ class BackupFiles(Struct, frozen=True):
         reserve = min(RESERVE, disk.total // 4)
         if disk.total and disk.free - sum(map(len, pieces)) < reserve:  # some network file systems report no size
             raise OSError(errno.ENOSPC, f"the disk is full: a backup must leave {reserve >> 20} MiB free")
-        path = self.directory / f"{at:%Y%m%dT%H%M%SZ}-{self.series}-{former[-1][0] + 1 if former else 1:06}.snap"
+        number = max(former[-1][0] if former else 0, after) + 1
+        path = self.directory / f"{at:%Y%m%dT%H%M%SZ}-{self.series}-{number:06}.snap"
         with replacing(path) as file:
             file.writelines(pieces)
             file.flush()
@@ -192,6 +209,7 @@ class BackupFiles(Struct, frozen=True):
         snapshot = verify(data, self.keys, access.add)
         return Backup(
             path,
+            size=len(data),
             at=datetime.fromisoformat(path.name.partition("-")[0]),
             essentials=essentials(snapshot.state, sealed_key_id(snapshot.meta.seal)),
             decisions=decisions(snapshot.state, access.value),

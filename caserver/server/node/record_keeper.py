@@ -14,6 +14,9 @@ import structlog
 
 from caserver.common.awaiting import first
 from caserver.common.environment import Clock, Workers
+from caserver.common.file_remedies import write_remedy
+from caserver.health.faults import Fault
+from caserver.remedies import wait
 from caserver.server.node.receipts import Receipts
 from caserver.server.node.record_file import RecordFile
 from caserver.server.raft.ports import Leadership
@@ -73,15 +76,22 @@ class RecordKeeper:
             except (OSError, ValueError) as exc:
                 if not (self._receipts.storage_fault or self._is_quiet):
                     _log.warning("the records of holders cannot be stored", file=HOLDERS_FILE, error=str(exc))
-                self._receipts.storage_fault = f"{HOLDERS_FILE} in data_dir cannot be written: {exc}"
+                self._receipts.storage_fault = self._fault_of(exc)
                 with suppress(OSError):
                     await self._workers.run(self._file.remove)
             else:
-                self._receipts.storage_fault = ""
+                self._receipts.storage_fault = None
 
     def keep_quiet(self) -> None:
         """Log no further failure: the server stops for a worse one, whose remedy must stay its last line."""
         self._is_quiet = True
+
+    def _fault_of(self, error: Exception) -> Fault:
+        fault = Fault.of("HoldersNotStored", error, f"{HOLDERS_FILE} in data_dir cannot be written")
+        if not isinstance(error, OSError):
+            return fault
+        repair = write_remedy(error, "data_dir").on(self._log.leadership.node)
+        return fault._replace(remedy=repair.then(wait(RETRY + 1, until="that server has tried again")))
 
     async def _write(self) -> None:
         saved = self._receipts.since(self._receipts.number)

@@ -83,7 +83,7 @@ async def test_a_backup_directory_that_cannot_be_written(place, tmp_path, age):
         assert str(directory) in advice
         directory.unlink()
 
-    await Operator(place, Hand(r"make room|correct snapshot\.dir|permissions", repair_directory)).repair()
+    await Operator(place, Hand("move away the file", repair_directory), wrong("make room")).repair()
 
     assert list(directory.glob("*.snap"))
 

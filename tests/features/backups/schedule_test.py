@@ -1,6 +1,7 @@
 """Automatic backups on a manual clock, with real files."""
 
 import io
+import shutil
 
 import pytest
 from msgspec.structs import replace
@@ -218,7 +219,7 @@ async def test_a_long_wait_for_a_leader_is_not_blamed_on_the_disk(tmp_path):
         rig.log.step_down()
         await rig.clock.advance(2 * INTERVAL + 1)
 
-        assert rig.problems["BackupOverdue"].endswith("s for a majority to confirm the state, and for its snapshot")
+        assert "s for a majority to confirm the state, and for its snapshot;" in rig.problems["BackupOverdue"]
 
 
 @pytest.mark.parametrize("event", ["nothing", "damage", "clock set back", "new secret"])
@@ -323,3 +324,46 @@ async def test_changes_at_a_partner_push_out_no_backup(tmp_path):
             await rig.clock.advance(5)
 
         assert before < set(files(tmp_path))
+
+
+@pytest.mark.parametrize("event", ["file deleted", "directory deleted", "file emptied"])
+async def test_a_lost_backup_is_written_again_with_the_next_number(tmp_path, event):
+    directory = tmp_path / "backups"
+    async with started(directory) as rig:
+        await rig.clock.advance(1)
+        match event:
+            case "file deleted":
+                newest(directory).unlink()
+            case "directory deleted":
+                shutil.rmtree(directory)
+            case _:
+                newest(directory).write_bytes(b"")
+        await rig.clock.advance(INTERVAL / 2)
+
+        assert verify(files(directory)[2].read_bytes(), SnapshotKeys(KEYRING))
+        assert not rig.problems
+
+
+async def test_a_lost_backup_that_cannot_be_written_again_has_no_age(tmp_path):
+    directory = tmp_path / "backups"
+    async with started(directory) as rig:
+        await rig.clock.advance(1)
+        shutil.rmtree(directory)
+        directory.touch()
+        await rig.clock.advance(INTERVAL / 2)
+
+        assert rig.age is None
+        assert "it knows no good one" in rig.problems["BackupOverdue"]
+
+
+async def test_a_program_that_moves_each_backup_away_causes_no_flood(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, 3600))
+        moved = 0
+        for _ in range(150):
+            await rig.clock.advance(2)
+            for path in files(tmp_path).values():
+                path.unlink()
+                moved += 1
+
+        assert 2 < moved < 10

@@ -133,7 +133,7 @@ Root CA     bb:bb:bb:bb, expires in 1y 35d
 Services    2 with a valid leaf
 Hosts       1000 joined
 Partners    none
-Backups     automatic; ca1 has not written one yet
+Backups     automatic; ca1 has no backup yet
 
 Next: nothing to do for 1y 25d. Then, to replace the root, run: caserver rotate
 """,

@@ -225,7 +225,7 @@ def test_lines_that_the_disk_refused_are_written_later_once(tmp_path: Path, room
 
 
 def test_an_unusable_file_is_refused_with_a_remedy(tmp_path: Path) -> None:
-    with pytest.raises(OSError, match="directory does not exist; create it"):
+    with pytest.raises(OSError, match="directory does not exist; create the directory"):
         opened(tmp_path / "missing" / "audit.log").open()
     (tmp_path / "other").write_text("something else\n")
     with pytest.raises(OSError, match="is not an audit trail; name another"):
