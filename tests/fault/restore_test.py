@@ -64,6 +64,7 @@ async def rig() -> AsyncIterator[Rig]:
             entropy=world.node.entropy,
             workers=InlineWorkers(),
             servers=dict,
+            compare=lambda *_: (),
             piece=PIECE,
         )
         saved = world.log.state

@@ -11,7 +11,9 @@ if TYPE_CHECKING:
 class RestoreChange(TypedDict):
     """Effect of a restore on one object."""
 
-    Kind: Literal["auth method", "binding rule", "grant", "host", "join token", "partner", "policy", "root", "token"]
+    Kind: Literal[
+        "auth method", "binding rule", "grant", "host", "join token", "partner", "policy", "root", "setting", "token"
+    ]
     ID: str
     Description: str
     Effect: Literal["becomes active", "changes", "returns", "stays away", "vanishes"]

@@ -72,7 +72,7 @@ from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.authority.upkeep.validity import validity_faults
 from caserver.server.authority.writes import Write, WriteHandlers
-from caserver.server.ca_settings.comparison import not_in_force
+from caserver.server.ca_settings.comparison import SettingChange, changes, not_in_force
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.pods import PodLeaves
@@ -121,7 +121,7 @@ from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ANONYMOUS_ID
-from caserver.server.state.stored.model import CAState, Index, LeafBatch
+from caserver.server.state.stored.model import CAState, Index, LeafBatch, StoredConfiguration
 from caserver.server.state.views.denial import denial
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
@@ -448,6 +448,10 @@ class Authority:
             self.clock_guard.require()
         await self._rotation.resume()
         self._keys.issuer(self._log.state)
+
+    def setting_changes(self, former: StoredConfiguration, wanted: StoredConfiguration) -> tuple[SettingChange, ...]:
+        """Compare two stored configurations on any server; Corrupt or CaserverError if one does not open."""
+        return changes(self._keys.configuration(former), self._keys.configuration(wanted))
 
     def _warn_of_differences(self, initial: CAConfiguration) -> None:
         configuration = self._log.state.configuration

@@ -349,6 +349,7 @@ def assemble(
         entropy=entropy,
         workers=workers,
         servers=lambda: {name: node.cluster.raft_address(name) for name in log.leadership.servers},
+        compare=authority.setting_changes,
         piece=snapshot_piece,
     )
     requests: Counter[tuple[str, str, int]] = Counter()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
 import structlog
@@ -20,11 +20,12 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import first_few
-from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
 from caserver.server.authority.rotation.barred_roots import checked_restore
+from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import Making, Server
 from caserver.server.node.snapshot_checks import Verified, verify
@@ -35,12 +36,13 @@ from caserver.server.state.machine.codec import encode_state
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, StoredConfiguration
 from caserver.server.state.stored.sealed import NONCE_BYTES
-from caserver.server.state.views.restore_report import RestoreReport, restore_report, untried_algorithms
+from caserver.server.state.views.restore_report import Difference, RestoreReport, restore_report, untried_algorithms
 
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
 _REQUEST_ID_BYTES = 16
+_FORMER_VALUE = "the value from the backup replaces the present one"  # of a secret or a certificate
 _LOGGED_MAX = 100  # effects of one restore
 
 _log = structlog.get_logger("caserver.node.snapshots")
@@ -59,6 +61,7 @@ class Backups:
         entropy: Entropy,
         workers: Workers,
         servers: Callable[[], Mapping[str, str]],
+        compare: Callable[[StoredConfiguration, StoredConfiguration], Sequence[SettingChange]],
         piece: int = PIECE,
     ) -> None:
         """``servers`` returns Raft addresses (host:port) by name. ``piece`` is how many characters one command has."""
@@ -69,6 +72,7 @@ class Backups:
         self._entropy = entropy
         self._workers = workers
         self._servers = servers
+        self._compare = compare
         self._piece = piece
         self._making = asyncio.Lock()
 
@@ -131,6 +135,7 @@ class Backups:
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
             is_own = self._keys.origin(state) == self._keys.origin(snapshot)
         report = restore_report(state, snapshot, after, now, is_own=is_own)
+        report = structs.replace(report, changes=(*report.changes, *self._settings(state, after)))
         known = set(stored_risks(state.acl))
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
             warning = Note(
@@ -140,6 +145,20 @@ class Backups:
             )
             return structs.replace(report, warnings=(*report.warnings, warning))
         return report
+
+    def _settings(self, before: CAState, after: CAState) -> Iterator[Difference]:
+        """Yield the settings of the CA that change. ``restore_report`` is pure, so it cannot compare the sealed ones."""
+        present, restored = before.configuration, after.configuration
+        if present is None or restored is None or present.stored == restored.stored:
+            return
+        try:
+            changes = self._compare(present.stored, restored.stored)
+        except (Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
+            yield Difference("setting", "(unknown)", "this server cannot open the settings to compare them", "changes")
+            return
+        for each in changes:
+            shown = f"{each.former or '(none)'} -> {each.wanted or '(none)'}"
+            yield Difference("setting", each.key, shown if each.former != each.wanted else _FORMER_VALUE, "changes")
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""

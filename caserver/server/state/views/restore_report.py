@@ -27,7 +27,9 @@ from caserver.server.state.views.hosts import bar_title, host_title
 from caserver.server.state.views.leaf_contents import omitted_claims
 from caserver.server.state.views.partner_views import bundle_problem
 
-Kind = Literal["root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner"]
+Kind = Literal[
+    "root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner", "setting"
+]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
 _ON_HOLD = Note(
