@@ -145,7 +145,7 @@ def test_a_second_process_on_the_same_directory_is_refused(alone: Cluster, tmp_p
         second.config_file.write_text(json.dumps({**config, "data_dir": str(node.data_dir)}))
         said = refused(other, second)
 
-    assert "another caserver process uses the data directory; stop it" in said
+    assert "n1 already runs: another caserver process uses the data directory" in said
     assert ttl(node) == "48h"
     alone.kill(node)
 

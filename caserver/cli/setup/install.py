@@ -193,7 +193,10 @@ def _refuse_second_ca(machine: Machine, settings: Installed) -> None:
     backups = [each for each in (*settings.texts("snapshot.dir"), BACKUPS) if any(machine.at(each).glob("*.snap"))]
     is_lost = backups and not any(any(machine.at(data).glob(each)) for each in (MARKER_FILE, FIRST_STATE))
     if is_lost and not joins and not re.search("-restore|-rejoin", machine.read(ARGS) or ""):
-        remedy = "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
+        remedy = (
+            "if data_dir was changed or its disk is not mounted, correct the path or mount the disk; otherwise "
+            "restore one, or rejoin the cluster: caserver help recovery; for a new CA, move the backups away"
+        )
         raise CommandFailed(f"{data} is empty, but {backups[0]} has backups of a CA; {remedy}")
 
 

@@ -37,6 +37,7 @@ EARLIER_FILE = "earlier-backups"  # in data_dir: names of the newest backups whe
 READ_WITHIN = 5.0  # seconds; a hanging disk must not stop a start
 RETRY = 0.25  # seconds between two attempts to confirm the state
 _TRIED = 3  # newest files of a series; that of another cluster has none that counts
+_PATH_FIRST = "If data_dir was changed or its disk is not mounted, correct the path or mount the disk"
 _REMEDY = (
     "If a majority of the servers has the current data, move data_dir away and start with -rejoin. If fewer have it, "
     "follow `caserver help lost-majority`. Only if none has it, move data_dir away on all servers, and restore the newest "
@@ -80,7 +81,7 @@ async def own_backups(config: AgentConfig, keys: SnapshotKeys, *, clock: Clock, 
     if refused < len(found) and _is_founding(config, config.data_dir):
         raise Contradicted(
             f"{config.data_dir} has no CA, but {directory} has backups of {node}, so a start would create a second CA. "
-            f"{_REMEDY}. For a new CA, move the backups away"
+            f"{_PATH_FIRST}. {_REMEDY}. For a new CA, move the backups away"
         )
     return backups
 
@@ -205,8 +206,8 @@ class BackupGuard:
         if backup is not None and backup.is_ahead_of(state):
             self._fault = (
                 f"{backup.path} has index {backup.index}, but the cluster has only {state.index}: data_dir is an older "
-                f"copy, in which deleted tokens and withdrawn roots work again. {_REMEDY}. To drop the later changes, "
-                "move the backups away"
+                f"copy, in which deleted tokens and withdrawn roots work again. {_PATH_FIRST}. {_REMEDY}. "
+                "To drop the later changes, move the backups away"
             )
         self._has_passed = not self._fault
         self._judged.set()

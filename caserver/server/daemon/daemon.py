@@ -35,7 +35,15 @@ from caserver.server.daemon.backup_guard import Contradicted, own_backups, since
 from caserver.server.daemon.check_process import CheckProcess
 from caserver.server.daemon.endpoints import Endpoints
 from caserver.server.daemon.from_snapshot import begin_from_folder, begin_from_snapshot
-from caserver.server.daemon.machine import RaftLog, channel_to_peers, kept_records, providers_of, start_log, start_trail
+from caserver.server.daemon.machine import (
+    RaftLog,
+    channel_to_peers,
+    kept_records,
+    providers_of,
+    refuse_second_start,
+    start_log,
+    start_trail,
+)
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
 from caserver.server.daemon.reloading import Reloading
@@ -119,6 +127,7 @@ class _Agent:
             loop.add_signal_handler(number, self._stop)
         loop.add_signal_handler(signal.SIGHUP, self._start_reload)
         release_reloads()
+        refuse_second_start(self._first_config)
         if self._first_config.sealing is not None:
             opening = asyncio.ensure_future(self._sealed.at_start())
             if await first(self._stopping.wait(), opening) is not opening:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Entropy, Workers
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
-from caserver.errors import InvalidConfig
+from caserver.errors import Conflict, InvalidConfig
+from caserver.remedies import outside
 from caserver.server.audit.file import AuditFile
 from caserver.server.audit.trail import Trail
 from caserver.server.ca_settings.configuration import CAConfiguration
@@ -33,7 +34,9 @@ from caserver.server.providers.pkcs11.process import ModuleProcesses
 from caserver.server.providers.ports import Providers
 from caserver.server.providers.registry import all_providers
 from caserver.server.raft.ports import Seals
+from caserver.server.raft.storage.data_dir import marker_hint
 from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.file_names import LOCK_FILE
 from caserver.server.raft.thread import RaftSettings, RaftThread
 from caserver.server.state.machine.sealing import erases, keys_in_command, keys_in_state
 from caserver.server.state.machine.state_machine import CAStateMachine, can_wait
@@ -49,6 +52,23 @@ _DISK_HANGS = "the disk of data_dir hangs; the agent ends at once"
 _LOG_HANGS = f"the log did not stop within {LOG_STOP_MAX:g} s: {_DISK_HANGS}"
 
 RaftLog = RaftThread[Command, CAState, Result]
+
+
+def refuse_second_start(config: AgentConfig) -> None:
+    """Raise Conflict if this server runs already. Call it first: its files and ports are in use then, and would get the blame."""
+    if config.data_dir is None or not (config.data_dir / LOCK_FILE).exists():
+        return
+    with closing(PosixDisk(config.data_dir)) as disk:
+        try:
+            disk.lock()
+        except BlockingIOError as exc:
+            if marker_hint(config.data_dir).get("node") != config.node_name:
+                raise
+            problem = f"another caserver process uses the data directory {config.data_dir}"
+            remedy = outside("keep that process, or stop it before this start").otherwise(
+                outside("give it a node_name and a data_dir of its own"), "if this is meant to be another server"
+            )
+            raise Conflict(f"server {config.node_name} already runs: {problem}").with_remedy(remedy) from exc
 
 
 async def start_trail(

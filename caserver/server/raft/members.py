@@ -294,8 +294,9 @@ class Members:
         if self.peers[peer].stage is Stage.MEMBER:
             found = "holds no log" if self.origin == FIRST_INDEX else "holds an import and no later entry"
             raise Corrupt(
-                f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server: "
-                "if its disk was lost or replaced, start it with -rejoin; if not, give it its old data directory back. "
+                f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server. "
+                "If data_dir was changed or its disk is not mounted, correct the path or mount "
+                "the disk; if its disk was lost or replaced, start it with -rejoin. "
                 "Only if most servers have lost their data, follow `caserver help lost-majority` instead"
                 + ("" if self.origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
