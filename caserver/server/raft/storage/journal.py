@@ -32,6 +32,7 @@ from typing import overload
 import msgspec
 from pysyncobj import journal as pysyncobj_journal
 
+from caserver.common.file_remedies import write_remedy
 from caserver.errors import Corrupt
 from caserver.server.keys.file_keys import MAC_BYTES, FileKey, FileKeys, Unreadable, other_format
 from caserver.server.keys.raft_keys import StorageKeys
@@ -474,8 +475,8 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
             self._failure = exc
             self._on_fault(exc)
             raise JournalFailed(
-                f"the journal cannot be written: {exc}; nothing that was acknowledged is lost: make room, or repair or "
-                "replace the disk, and start the server again"
+                f"the journal cannot be written: {exc}; nothing that was acknowledged is lost: "
+                f"{write_remedy(exc, 'data_dir')}, and start the server again"
             ) from exc
         self._pending.clear()
 
