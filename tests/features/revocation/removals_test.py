@@ -121,7 +121,7 @@ async def test_the_configuration_is_restored_if_the_active_root_is_the_same(worl
     await change(world, f"withdraw?root={first}")
     await change(world, "configuration", {"Provider": "consul", "Config": {"LeafCertTTL": "2h"}})
 
-    assert await effects(world, backup) == {first: "stays away"}
+    assert await effects(world, backup) == {first: "stays away", "LeafCertTTL": "changes"}
     assert world.log.state.configuration.stored.effective.leaf_ttl == 72 * 3600
 
 
