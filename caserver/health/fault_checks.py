@@ -9,7 +9,7 @@ from caserver.health.facts import Facts
 from caserver.health.faults import Fault
 from caserver.health.quorum import replace_data
 from caserver.pki.checks import Check
-from caserver.remedies import Remedy, run
+from caserver.remedies import Remedy, outside, run
 
 CA = "CA"
 HERE = "this server"
