@@ -83,6 +83,7 @@ class Facts:
     level: int
     bundle: Roots
     of_state: Sequence[Fault] = ()  # the faults that are the same on every server
+    of_leader: Sequence[Fault] = ()  # those that only the leader's refusal of a request has shown
     problems: Sequence[Degradation] = ()  # the Degraded of /v1/status/ready; only ``former_reported`` needs them
     is_led: bool = True  # health and forecast are those of the leader
     leader_fault: str = ""  # why the requests to a known leader have failed

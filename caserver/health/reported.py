@@ -23,6 +23,7 @@ def check_reported(facts: Facts) -> list[Check]:
         (_of_ca, _of_this_server) if _are_complete(facts) else (former_reported.of_ca, former_reported.of_this_server)
     )
     of_ca, of_this_server = (list(rule(facts)) for rule in rules)
+    of_ca += (check_fault(CA, fault, facts.leader, facts) for fault in facts.of_leader)
     if facts.conditions:
         of_this_server += (
             check_fault(HERE, fault, facts.conditions[0].server, facts) for fault in _without_leader(facts)

@@ -50,6 +50,10 @@ _REFUSALS = {
     ErrorCode.ACL_DISABLED: (
         "ACL support disabled\nTokens, policies and hosts need ACLs. To turn them on, follow: caserver help access-control"
     ),
+    ErrorCode.CONNECT_DISABLED: (
+        "Connect must be enabled in order to use this endpoint\n"
+        "To get a CA, set connect {{ enabled = true }} in the files of all servers, and restart them."
+    ),
     ErrorCode.MISSING_PERMISSION: "your token ({accessor:.8}) lacks the permission '{permission}'{on_name}",
 }
 

@@ -203,6 +203,11 @@ class NodeView(Struct, frozen=True):
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)  # (path, method, status) -> answers
 
     @property
+    def serves_ca(self) -> bool:
+        """Whether the routes of the CA answer. ``connect.enabled`` counts only until the cluster has a CA."""
+        return self.log.state.cluster_id is not None or self.settings().connect.enabled
+
+    @property
     def cluster(self) -> Cluster:
         """Facts about the cluster for documents about its servers."""
         config, leadership = self.settings(), self.log.leadership

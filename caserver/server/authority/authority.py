@@ -140,6 +140,10 @@ def term_led(state: CAState, leadership: Leadership) -> _Term:
     return (leadership.term, state.restored_index) if leadership.is_leader else None
 
 
+def _has_ca(state: CAState, _: Leadership) -> bool:
+    return state.cluster_id is not None
+
+
 class Authority:
     """The certificate authority of one server; its handlers do its operations while the server leads."""
 
@@ -167,7 +171,7 @@ class Authority:
         download: Download,
         records: Records,
     ) -> None:
-        """``initial`` is the CA configuration for a new cluster; None: Connect is disabled on this server.
+        """``initial`` is the CA configuration for a new cluster; None: this server creates no CA, but serves an existing one.
 
         ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
         ``withheld`` learns of each recorded leaf that nobody gets. ``download`` reaches the endpoints of partners.
@@ -332,9 +336,14 @@ class Authority:
         return self._initialization.is_done
 
     @property
+    def is_enabled(self) -> bool:
+        """Whether the cluster has a CA, or this server would create one. So no election turns a CA off."""
+        return self._initial is not None or self.is_initialized
+
+    @property
     def faults(self) -> tuple[Fault, ...]:
         """The faults of this server's own work for the CA."""
-        if self._initial is None:
+        if not self.is_enabled:
             return ()
         own = self._start_fault, self.clock_guard.as_fault()
         return (*filter(None, own), *self._maintenance.faults, *self._signing_trials.ability.faults)
@@ -342,7 +351,7 @@ class Authority:
     @property
     def certificate_faults(self) -> list[Fault]:
         """The faults of the CA's certificates, which are the same on every server."""
-        if self._initial is None:
+        if not self.is_enabled:
             return []
         is_trusted = self.clock_guard.fault() is None
         return validity_faults(self._log.state, epoch_seconds(self._clock), is_clock_trusted=is_trusted)
@@ -350,11 +359,11 @@ class Authority:
     @property
     def ability(self) -> Ability:
         """Whether this server can sign, or could as the leader, by its latest trial."""
-        return Ability((), "") if self._initial is None else self._signing_trials.ability
+        return self._signing_trials.ability
 
     async def try_signing(self) -> Ability:
         """Return ``ability`` after a new trial, within six seconds. Callers within one second share the trial."""
-        return self.ability if self._initial is None else await self._signing_trials.try_now()
+        return await self._signing_trials.try_now() if self.is_enabled else self.ability
 
     def faults_of_others(self, *, named: bool) -> tuple[Fault, ...]:
         """Return the faults of partners, and of a caller at the signing limit; only operators may read ``named`` ones."""
@@ -372,10 +381,15 @@ class Authority:
         Raises the error if the CA's own tasks fail: the agent then stops, because a leader without them would go on
         unattended.
         """
-        if self._initial is None:
-            await self._run_terms()
-        else:
-            await first(self._run_terms(), self._signing_trials.run())
+        await first(self._run_terms(), self._run_trials())
+
+    async def _enabled(self) -> None:
+        if not self.is_enabled:
+            await self._log.changed(_has_ca, seen=False)
+
+    async def _run_trials(self) -> None:
+        await self._enabled()
+        await self._signing_trials.run()
 
     async def _run_terms(self) -> None:
         term: _Term = None
@@ -388,9 +402,10 @@ class Authority:
             *(keeper.run for keeper in self._keepers),
         )
         try:
+            await self._enabled()
             while True:
                 changed = asyncio.ensure_future(self._log.changed(term_led, term))
-                if term is None or self._initial is None:
+                if term is None:
                     term = await changed
                 elif await first(changed, *(each() for each in work)) is changed:
                     term = changed.result()
@@ -418,11 +433,8 @@ class Authority:
         await self._maintenance.run()
 
     async def _try_to_start(self) -> bool:
-        initial = self._initial
-        if initial is None:
-            return True
         try:
-            await self._start(initial)
+            await self._start(self._initial)
         except (CaserverError, Corrupt) as exc:
             self._start_fault = start_fault(exc, is_new=not self.is_initialized, has_acls=self._gate.mode.enabled)
             _log.warning("the CA is not ready; retrying", error=self._start_fault.text)
@@ -434,14 +446,15 @@ class Authority:
         self._start_fault = None
         return True
 
-    async def _start(self, initial: CAConfiguration) -> None:
+    async def _start(self, initial: CAConfiguration | None) -> None:
         await self._log.barrier()
         await raise_sequence(self._log, self.clock_guard, self._clock)
-        try:
-            await self._initialization.from_file(initial)
-        except ProviderUnavailable:
-            await self._reach.transfer_leadership_if_devices_fail(initial.provider)
-            raise
+        if initial is not None:
+            try:
+                await self._initialization.from_file(initial)
+            except ProviderUnavailable:
+                await self._reach.transfer_leadership_if_devices_fail(initial.provider)
+                raise
         await self._tokens.initialize()
         self._warn_of_differences(initial)
         if self._log.state.active_root is None or self._log.state.change is not None:
@@ -453,9 +466,9 @@ class Authority:
         """Compare two stored configurations on any server; Corrupt or CaserverError if one does not open."""
         return changes(self._keys.configuration(former), self._keys.configuration(wanted))
 
-    def _warn_of_differences(self, initial: CAConfiguration) -> None:
+    def _warn_of_differences(self, initial: CAConfiguration | None) -> None:
         configuration = self._log.state.configuration
-        if configuration is None:
+        if initial is None or configuration is None:
             return
         if names := not_in_force(initial, self._keys.configuration(configuration.stored)):
             _log.warning(
@@ -466,8 +479,8 @@ class Authority:
     async def _require_connect(
         self, handler: Callable[[Any, Any], Awaitable[Answer]], caller: Caller | Write, request: Request[Any]
     ) -> Answer:
-        """Call ``handler``; ConnectDisabled if this server runs without Connect."""
-        if self._initial is None:
+        """Call ``handler``; ConnectDisabled if there is no CA, and this server creates none."""
+        if not self.is_enabled:
             raise ConnectDisabled
         return await handler(caller, request)
 

@@ -325,7 +325,8 @@ def _connect(reader: ConfigReader, top: Fields, check_ca: CheckCA | None) -> Con
             reader.faults.append(Fault("connect.ca_config", exc.detail))
     if not connect.enabled:
         reader.warnings.append(
-            "connect.enabled: false, so this cluster has no CA; to create one, set connect { enabled = true }"
+            "connect.enabled: false, so this server creates no CA, and serves only one that its cluster already has; "
+            "to create a CA, set connect { enabled = true }"
         )
     return connect
 

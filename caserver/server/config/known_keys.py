@@ -229,7 +229,7 @@ HTTP_SETTINGS = (
 CA_SETTINGS = (
     Setting(
         "connect.enabled",
-        "Turns the CA on. Without this setting, the cluster issues no certificates.",
+        "Lets this server create the CA when it leads. Once the cluster has a CA, the setting has no effect.",
         otherwise="`false`; with `-dev`, `true`",
     ),
     Setting(

@@ -310,7 +310,6 @@ def _check_room(waiting: int, connections: int, listeners: int) -> None:
 def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:
     """Return the CA configuration for a new cluster; None if Connect is disabled. InvalidConfig if it is invalid."""
     if not config.connect.enabled:
-        _log.warning("Connect is disabled: connect { enabled = true } makes this cluster a certificate authority")
         return None
     connect = config.connect
     return parse_initial(connect.ca_provider, connect.ca_config, config_formats(os.environ, connect.file_dir))

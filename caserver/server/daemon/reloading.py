@@ -168,6 +168,8 @@ class Reloading:
     def _checked(self, fresh: AgentConfig, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
         """Return the next settings, the effect of the reload, the keys and the endpoints. Reads files: on a thread."""
         current = self.config
+        if initialized:  # then the setting has no effect
+            fresh = replace(fresh, connect=replace(fresh.connect, enabled=current.connect.enabled))
         changed = [each.name for each in fields(fresh) if getattr(fresh, each.name) != getattr(current, each.name)]
         applied = RELOADABLE.intersection(changed)
         if (fresh.tls is None) != (current.tls is None):
@@ -208,6 +210,8 @@ def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) 
 def _kept(name: str, current: AgentConfig, fresh: AgentConfig) -> KeptSetting:
     if name == "connect" and current.connect.pkcs11 != fresh.connect.pkcs11:
         name = "connect.pkcs11"
+    elif name == "connect" and current.connect.enabled != fresh.connect.enabled:
+        return KeptSetting.of(name, _remedy("connect.enabled"))
     return KeptSetting.of(_KEYS.get(name, name), _remedy(name))
 
 

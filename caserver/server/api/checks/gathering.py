@@ -13,9 +13,11 @@ from msgspec import json
 
 from caserver.common.awaiting import within
 from caserver.common.environment import epoch_seconds
-from caserver.errors import CaserverError, NoLeader, Unavailable
+from caserver.errors import CaserverError, ConnectDisabled, NoLeader, Unavailable
 from caserver.health.algorithms import has_unusual_root
 from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, Gap, LoginRisk, ManagementToken
+from caserver.health.faults import Fault
+from caserver.remedies import outside
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
 from caserver.server.api.call import Call, NodeView
@@ -141,7 +143,11 @@ class Gathering:
         except Unavailable:
             facts.lag = f"{node.node_name} lacks the latest changes"
         found = await self._ask_leader(ReadServers())
-        expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
+        try:
+            expiries = (*(await self._ask_leader(ReadForecast())).expiries, *node.certificates())
+        except ConnectDisabled:
+            expiries = tuple(node.expiries())
+            facts.of_leader = [_without_connect(node.log.leadership.leader or "the leader")]
         self.shown.health, _ = await asyncio.gather(operator.health_of(node, found), self._read_forecast(expiries))
         facts.health = _plain(self.shown.health)
         facts.is_led = True
@@ -252,6 +258,11 @@ def follows_same_leader(before: Leadership, now: Leadership) -> bool:
     Each handover or election makes some requests fail, and that must raise no alarm.
     """
     return now.leader not in {None, now.node} and (now.leader, now.term) == (before.leader, before.term)
+
+
+def _without_connect(leader: str) -> Fault:
+    remedy = outside(f"set connect {{ enabled = true }} in the files of all servers, and restart {leader}")
+    return Fault("CATrouble", f"{leader} leads, but runs no CA, because its setting connect.enabled is false", remedy)
 
 
 def _plain(document: object) -> Any:

@@ -106,8 +106,8 @@ _RETURNED_MAX = 32  # roots in a header
 
 
 def check_enabled(node: NodeView) -> None:
-    """Raise ConnectDisabled if this server runs without Connect."""
-    if not node.settings().connect.enabled:
+    """Raise ConnectDisabled if there is no CA, and this server creates none."""
+    if not node.serves_ca:
         raise ConnectDisabled
 
 
