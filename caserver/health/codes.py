@@ -49,6 +49,12 @@ CODES = READY_CODES | {
         outside("if a trial would use up the credential for Vault, give each server a token file"),
         WARNING,
     ),
+    "SigningRestricted": Code(
+        "The setting `http_config` of a server refuses the requests to sign that come from the machine that asks for the "
+        "verdict. That may be deliberate. The metric does not count this finding.",
+        outside("correct http_config in the settings of {server}, and reload that server"),
+        WARNING,
+    ),
     "SecretTrialFails": Code(
         "A server has just failed to open its sealed secret, or still waits for the key service. `SecretNotOpened` follows.",
         outside("do not restart {server}. Its log has the error of the command that opens the secret"),

@@ -48,6 +48,8 @@ class Condition(NamedTuple):
     is_trial_due: bool = False  # it is untried only for the moment
     seals_secret: bool | None = None  # it has the setting cluster_secret_seal; None: unknown
     is_complete: bool = True  # release 0.5.0 tells most faults only in the released routes
+    blocked_paths: tuple[str, ...] = ()  # http_config.block_endpoints
+    write_from: tuple[str, ...] = ()  # http_config.allow_write_http_from
 
 
 class ManagementToken(NamedTuple):
@@ -110,6 +112,7 @@ class Facts:
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
     clocks: Mapping[str, float] = field(default_factory=dict)  # server -> seconds ahead of the one that answers
+    restricted: Mapping[str, Fault] = field(default_factory=dict)  # server -> why it would not sign for the caller
     silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition
     unasked: Sequence[str] = ()  # the same below cluster level 5, if their credentials can differ
     unread: dict[str, Gap] = field(default_factory=dict)  # by subject

@@ -15,7 +15,10 @@ _CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSk
 
 
 def check_signing(facts: Facts, reported: Sequence[Check]) -> list[Check]:
-    """Name the servers that have made no trial. If all trials have passed, say so; failed ones are ``reported``."""
+    """Name the servers that have made no trial, or would refuse the caller.
+
+    If all trials have passed, say so; failed ones are ``reported``.
+    """
     if not (facts.is_led and facts.bundle["Roots"]):
         return []
     untried = {condition.server: condition.untried for condition in facts.conditions if condition.untried}
@@ -23,7 +26,10 @@ def check_signing(facts: Facts, reported: Sequence[Check]) -> list[Check]:
     untried |= dict.fromkeys(facts.silent, "it did not answer")
     awaited = {*facts.silent, *(condition.server for condition in facts.conditions if condition.is_trial_due)}
     obstacles = [check for check in reported if check.code in _PREVENT_TRIALS]
-    found = []
+    found = [
+        finding(fault.code, SIGNING, fault.reason, fault.remedy, subject=server)
+        for server, fault in sorted(facts.restricted.items())
+    ]
     for server, reason in sorted(untried.items()):
         code = "ServerSilent" if server in awaited else "SigningNotChecked"
         remedy = (

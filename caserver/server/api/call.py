@@ -249,11 +249,18 @@ class Call(Struct, frozen=True):
         same = ascii((options.idempotency_key, token, type(request).__name__, options.flags, self.body, *subject))
         return replace(caller, request_id=sha256(same.encode()).hexdigest()[:32])
 
+    @property
+    def address(self) -> str:
+        """The IP address of the caller, or its user on a Unix socket."""
+        return (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
+
+    def has_local_address(self, node: NodeView) -> bool:
+        """Whether ``address`` would mean another machine at another server."""
+        return self.address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL)
+
     def holder(self, node: NodeView) -> str:
         """Name the caller as the holder of a leaf."""
-        address = (self.remote.rpartition(":")[0] or self.remote).removeprefix("::ffff:")
-        if address.startswith(_LOCAL) and not node.settings().own_address.startswith(_LOCAL):
-            address += f" of {node.node_name}"  # at another server, it is another machine
+        address = f"{self.address} of {node.node_name}" if self.has_local_address(node) else self.address
         name = self.options.flags.get("holder", "")
         if (own := name.removeprefix(SECRETS_HOLDER)) and not HOLDER_NAME.fullmatch(own):
             raise InvalidQuery(f"Invalid holder; use {HOLDER_NAME_RULE}")

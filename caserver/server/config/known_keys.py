@@ -199,7 +199,7 @@ HTTP_SETTINGS = (
     Setting(
         "http_config.allow_write_http_from",
         "The networks from which clients may make changes, such as `10.0.0.0/8`. Clients in other networks may only "
-        "read.",
+        "read, so include the networks of all hosts: a login and a request to sign are writes.",
         otherwise="all networks",
         shape=Shape.LIST,
     ),

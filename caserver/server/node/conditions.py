@@ -72,6 +72,8 @@ class Conditions:
             writes_backups=settings.snapshot.dir is not None,
             is_trial_due=self._authority.ability.is_due,
             seals_secret=settings.sealing is not None,
+            blocked_paths=settings.http.block_endpoints,
+            write_from=tuple(map(str, settings.http.write_from)),
         )
 
     async def of_other(self, server: str, request: ReadCondition) -> Condition | None:

@@ -15,6 +15,7 @@ from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError, ErrorCode, PermissionDenied
 from caserver.server.acl.gate import DENIED, Gate, recorded
 from caserver.server.acl.permissions import AGENT_READ, SERVICE_WRITE, Caller, Permission
+from caserver.server.acl.refusals import Refusal
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.replication.log import Log, passed
@@ -58,6 +59,10 @@ class NodeGate:
     def names(self, caller: Caller) -> tuple[str, str]:
         """Return ``Gate.account`` and ``Gate.accessor``."""
         return self._gate.account(caller), self._gate.accessor(caller)
+
+    def record(self, caller: Caller, *, operation: str, needs: str, reason: str) -> None:
+        """Record a refusal that no permission has caused."""
+        self._gate.record(Refusal(self._gate.accessor(caller), caller.source, operation, needs, reason))
 
     def would_refuse(self, caller: Caller, permission: Permission) -> bool:
         """Whether the copy refuses the caller now, without catching up."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from functools import partial
+from ipaddress import ip_network
 from typing import Annotated
 
 from msgspec import Meta
 
+from caserver.health.facts import Condition
+from caserver.health.faults import Fault
 from caserver.health.judgement import Judgement, Word, judge
 from caserver.pki.checks import Check, Severity
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
@@ -20,8 +23,10 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.api.handlers.holders import Holders
 from caserver.server.api.handlers.revocation import RevocationStatus
 from caserver.server.api.handlers.upgrade import UpgradeStatus
+from caserver.server.api.http.origin import Restrictions
 from caserver.server.state.machine.federation_apply import partners_of
 
+_SIGN = "/v1/connect/ca/sign"
 _IF_READ = Meta(description="As the route of that name answers; null if it was not read.")
 
 
@@ -103,6 +108,7 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
     may = partial(node.gate.allows, caller)
     gathering = Gathering(node, partial(node.leader.execute, caller), may, node.surveyor.latest, tries=tries)
     facts = await gathering.facts()
+    facts.restricted = dict(_restricted(node, call, facts.conditions))
     judgement = node.sightings.aged(judge(facts, with_key_exchange=tries), node.clock.monotonic())
     document = Checks(
         verdict=judgement.word,
@@ -112,6 +118,20 @@ async def get_checks(node: NodeView, call: Call) -> Reply:
         details=CheckDetails.of(node, gathering.shown, judgement) if with_details else None,
     )
     return json_reply(node, call, document)
+
+
+def _restricted(node: NodeView, call: Call, conditions: Iterable[Condition]) -> Iterator[tuple[str, Fault]]:
+    """Yield each server whose ``http_config`` would refuse a CSR of this caller. The trials do not pass through HTTP."""
+    is_only_here = call.has_local_address(node) or call.address.startswith("user ")
+    for condition in conditions:
+        server = condition.server
+        restrictions = Restrictions(condition.blocked_paths, tuple(map(ip_network, condition.write_from)))
+        found = restrictions.of_path(_SIGN)
+        if found is None and (server == node.node_name or not is_only_here):
+            found = restrictions.of_write("PUT", call.address)
+        if found is not None:
+            reason = f"{server} signs no CSR for this machine: {found.reason(server)}"
+            yield server, Fault("SigningRestricted", reason, found.remedy(server))
 
 
 def _results(checks: Iterable[Check]) -> tuple[CheckResult, ...]:

@@ -13,6 +13,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from caserver.errors import Misdirected, PermissionDenied
+from caserver.remedies import Remedy, outside
 
 _SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 _OWN_SITES = {"same-origin", "none"}  # values of Sec-Fetch-Site; none: typed by the user
@@ -63,6 +64,30 @@ class Hosts:
         return authority != host.lower() or site not in _OWN_SITES
 
 
+class Restricted(Struct, frozen=True):
+    """Why a setting of ``http_config`` refuses a request."""
+
+    heading: str  # Consul's text
+    setting: str
+    cause: str  # follows the name of the setting
+    change: str  # the words before the name of the setting that would allow the request
+
+    def reason(self, server: str) -> str:
+        """Return the cause, with the setting and its server."""
+        return f"{self.setting} of {server} {self.cause}"
+
+    def remedy(self, server: str) -> Remedy:
+        """Return how to allow the request. It needs a signal, because the setting may refuse `caserver reload`, too."""
+        change = outside(f"{self.change} {self.setting} in the settings of {server}")
+        return change.then(outside("send that server SIGHUP (systemctl reload caserver)")).given(
+            "if it refuses this by mistake"
+        )
+
+    def error(self, server: str) -> PermissionDenied:
+        """Return the error for the caller."""
+        return PermissionDenied(f"{self.heading}\n{self.reason(server)}").with_remedy(self.remedy(server))
+
+
 class Restrictions(Struct, frozen=True):
     """Blocked paths, networks that may write, and headers of every answer: Consul's ``http_config``."""
 
@@ -76,23 +101,28 @@ class Restrictions(Struct, frozen=True):
         if secret:
             headers["Cache-Control"] = "no-store"
 
-    def check_path(self, path: str) -> None:
-        """Raise PermissionDenied with Consul's text for a blocked path."""
-        if path.startswith(self.blocked):
-            raise PermissionDenied("Endpoint is blocked by agent configuration")
+    def of_path(self, path: str) -> Restricted | None:
+        """Return why a path is blocked; None if it is not."""
+        if not path.startswith(self.blocked):
+            return None
+        prefix = next(filter(path.startswith, self.blocked))
+        heading = "Endpoint is blocked by agent configuration"
+        return Restricted(heading, "http_config.block_endpoints", f'blocks "{prefix}"', "remove that path from")
 
-    def check_write(self, method: str, client: str) -> None:
-        """Raise PermissionDenied with Consul's text; ``client`` is an IP address, or empty on a Unix socket."""
-        if self.write_from and method not in _SAFE_METHODS and not self._may_write(client):
-            raise PermissionDenied("Access is restricted")
-
-    def _may_write(self, client: str) -> bool:
+    def of_write(self, method: str, client: str) -> Restricted | None:
+        """Return why a client may not write; None if it may. ``client`` is an IP address, or empty on a Unix socket."""
+        if not self.write_from or method in _SAFE_METHODS:
+            return None
+        heading, setting = "Access is restricted", "http_config.allow_write_http_from"
         try:
             address = ipaddress.ip_address(client.partition("%")[0])
         except ValueError:
-            return False
-        mapped = getattr(address, "ipv4_mapped", None)
-        return any((mapped or address) in network for network in self.write_from)
+            return Restricted(heading, setting, "allows only reads on a Unix socket", "use a TCP address, or remove")
+        address = getattr(address, "ipv4_mapped", None) or address
+        if any(address in network for network in self.write_from):
+            return None
+        change = f"add a network with that address, such as {address}/{address.max_prefixlen}, to"
+        return Restricted(heading, setting, f"allows only reads from {address}", change)
 
 
 def refuse_exposed(path: str) -> PermissionDenied:

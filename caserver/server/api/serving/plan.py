@@ -9,7 +9,8 @@ from msgspec import Struct
 
 from caserver.common.text.fields import Secret
 from caserver.errors import CaserverError
-from caserver.server.api.call import Call, Reply
+from caserver.server.acl.permissions import Caller
+from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.http.front import Connection
 from caserver.server.api.http.incoming import Request
 from caserver.server.api.http.origin import Hosts, Restrictions, refuse_exposed
@@ -46,7 +47,12 @@ class Plan(Struct, frozen=True):
 
 
 def plan_of(
-    connection: Connection, request: Request, token: Secret | None, hosts: Hosts, restrictions: Restrictions
+    node: NodeView,
+    connection: Connection,
+    request: Request,
+    token: Secret | None,
+    hosts: Hosts,
+    restrictions: Restrictions,
 ) -> Plan:
     """Return the route of a request, or its refusal."""
     found = find(request)
@@ -56,10 +62,16 @@ def plan_of(
     method = request.method
     route = endpoint.methods.get(method)
     try:
-        restrictions.check_path(endpoint.path + tail)
+        restricted = restrictions.of_path(endpoint.path + tail)
+        if restricted is None and route is not None:
+            restricted = restrictions.of_write(method, connection.address)
+        if restricted is not None:
+            caller, operation = Caller(token, f"{node.node_name} {connection.remote}"), f"{method} {endpoint.path}"
+            reason = restricted.reason(node.node_name)
+            node.gate.record(caller, operation=operation, needs=restricted.setting, reason=reason)
+            raise restricted.error(node.node_name)
         if route is None:
             return Plan(endpoint.path, kind=Kind.PUBLIC, refusal=method_reply(method, endpoint.allow))
-        restrictions.check_write(method, connection.address)
         hosts.check(method, request.headers)
         if route.protected and connection.entrance.exposed and not connection.is_loopback:
             raise refuse_exposed(route.path)

@@ -101,7 +101,7 @@ class Responder:
         self._send(connection, plan, reply, data, is_last=is_last)
 
     def _plan(self, connection: Connection, request: Request, token: Secret | None) -> Plan:
-        plan = plan_of(connection, request, token, self._hosts, self._restrictions)
+        plan = plan_of(self._node, connection, request, token, self._hosts, self._restrictions)
         excluded = self._node.log.leadership.excluded
         if excluded and plan.refusal is None and not plan.path.startswith(_SERVED_WHILE_EXCLUDED):
             return replace(plan, refusal=self._failed(Unavailable(excluded), plan.route))

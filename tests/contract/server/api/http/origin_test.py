@@ -163,7 +163,7 @@ async def test_a_blocked_path_is_blocked_in_every_spelling() -> None:
         options = await world.fetch("OPTIONS", LEAF)
         served = await world.fetch("GET", "/v1/connect/ca/roots")
 
-    assert [(each.status, each.text) for each in (*refused, options)] == [
+    assert [(each.status, each.text.splitlines()[0]) for each in (*refused, options)] == [
         (403, "Endpoint is blocked by agent configuration")
     ] * 4
     assert served.status == 200
@@ -177,7 +177,18 @@ async def test_writes_are_accepted_only_from_allowed_networks(network: str, stat
         read = await world.fetch("GET", CONFIGURATION)
 
     assert (written.status, read.status) == (status, 200)
-    assert status != 403 or written.text == "Access is restricted"
+    assert status != 403 or written.text.splitlines()[0] == "Access is restricted"
+
+
+@pytest.mark.parametrize(
+    ("client", "words"),
+    [("::ffff:192.0.2.1", "192.0.2.1/32"), ("fe80::1%eth0", "fe80::1/128"), ("", "Unix socket")],
+)
+def test_a_refused_write_names_what_would_allow_it(client: str, words: str) -> None:
+    found = Restrictions(write_from=(ip_network("10.0.0.0/8"),)).of_write("PUT", client)
+
+    assert found is not None
+    assert words in found.error("n1").detail
 
 
 async def test_every_answer_of_a_route_has_the_configured_headers() -> None:
