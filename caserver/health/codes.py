@@ -61,6 +61,14 @@ CODES = READY_CODES | {
         grace=GRACE,
         names_server=True,
     ),
+    "SettingsRejected": Code(
+        "The last [reload](configuration.md#reload) of a server has failed, and its files are not corrected yet. The server "
+        "runs with its former settings, but a restart would read these files.",
+        outside("correct the settings of {server} before it restarts").then(
+            outside("send that server SIGHUP (systemctl reload caserver)")
+        ),
+        names_server=True,
+    ),
     "VaultTokenLimited": Code(
         "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",
         NEW_VAULT_TOKEN,

@@ -206,7 +206,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
-            secret_faults=self._sealed.faults,
+            secret_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
             try_secret=partial(self._sealed.try_now, lambda: self._settings.config),
             key_history=lambda: secrets.history,
             trail=trail,
@@ -229,6 +229,7 @@ class _Agent:
         for name, work in {
             "check process": checker.run,
             "secret watch": self._watch_secret,
+            "settings watch": self._settings.watch_files,
             **server.background,
             **https,
         }.items():

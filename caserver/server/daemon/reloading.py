@@ -3,13 +3,16 @@
 A reload reads all files again, checks everything, and only then applies what may change. One fault, also in a certificate
 or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
 is replaced without a reload. Other cluster secrets take effect in ``daemon/secret_change.py``.
+
+A failed reload is a fault of this server, because its next start would read the same files. The fault ends with a reload that
+works, or when the files have been corrected.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 import structlog
 from msgspec.structs import fields, replace
@@ -20,6 +23,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.times import format_time
 from caserver.errors import Corrupt, InvalidConfig, ReloadFailed
+from caserver.health.faults import Fault
 from caserver.server.api.documents.agent import KeptSetting, Reloaded
 from caserver.server.config.agent_config import AgentConfig, ConnectSettings
 from caserver.server.daemon.endpoints import Endpoints, read_endpoints, tls_stamp
@@ -29,6 +33,7 @@ from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
+FILES_CHECK = 2.0  # seconds between two looks at the settings after a failed reload
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
 RELOADABLE = frozenset(
     {"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "sealing", "snapshot", "tls"}
@@ -62,6 +67,13 @@ class Secrets(Protocol):
         """Put them into force."""
 
 
+class _Rejection(NamedTuple):
+    """Settings that a reload has refused."""
+
+    faults: str  # one in each line
+    config: AgentConfig | None  # None: they are invalid by themselves, so a start would refuse them, too
+
+
 class Reloading:
     """Holds the settings in force and reloads them."""
 
@@ -87,7 +99,8 @@ class Reloading:
         self.https_fault = ""  # why the present files of HTTPS are not in force
         self.secrets: Secrets | None = None  # set before ``start``
         self._sealed = sealed or SealedSecret(config, read=read, clock=clock, threads=workers)
-        self._workers = workers
+        self._read, self._workers = read, workers
+        self._rejection: _Rejection | None = None
         self._check_connect = check_connect
         self._one_at_a_time = asyncio.Lock()
         self._started: asyncio.Future[tuple[Apply, Callable[[], bool]]] = asyncio.get_running_loop().create_future()
@@ -111,8 +124,13 @@ class Reloading:
                 if secrets is not None:
                     secrets.check(keyring)
             except InvalidConfig as exc:
+                self._rejection = await self._look_at_files(exc.detail)
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
-                raise ReloadFailed(f"the settings stay as they are: {exc.detail}") from exc
+                raise ReloadFailed(
+                    f"the settings stay as they are: {exc.detail}\n"
+                    f"Correct the settings of {self.config.node_name}; then repeat the command"
+                ) from exc
+            self._rejection = None
             apply(config, endpoints)
             for warning in config.warnings:
                 _log.warning(warning)
@@ -127,6 +145,32 @@ class Reloading:
                 await shielded(asyncio.ensure_future(secrets.change(keyring)))  # also if the caller leaves
             _log.info("settings reloaded")
             return found
+
+    def faults(self) -> list[Fault]:
+        """Return the fault of a failed reload, unless the files of HTTPS or the secret have a fault with a more exact remedy."""
+        others = {fault.code for fault in self._sealed.faults()} & {"SecretNotOpened", "SecretTrialFails"}
+        if self._rejection is None or self.https_fault or others:
+            return []
+        first, *further = self._rejection.faults.splitlines()
+        effect = "" if self._rejection.config else ", and its next start would fail"
+        reason = f"{self.config.node_name} could not reload its settings{effect}: {first}"
+        return [Fault("SettingsRejected", reason + (" (its log has more)" if further else ""))]
+
+    async def watch_files(self) -> None:
+        """After a failed reload, notice the correction of the files; until cancelled. It applies nothing."""
+        while True:
+            await self._clock.sleep(FILES_CHECK)
+            async with self._one_at_a_time:
+                if (former := self._rejection) is not None:
+                    found = await self._look_at_files(former.faults)
+                    self._rejection = found if found.config in (None, former.config) else None
+
+    async def _look_at_files(self, faults: str) -> _Rejection:
+        """Read the settings as a start does. ``faults`` stand if that finds none."""
+        try:
+            return _Rejection(faults, await self._workers.run(self._read))
+        except InvalidConfig as exc:
+            return _Rejection(exc.detail, None)
 
     async def keep_certificate(self) -> None:
         """Renew the certificate of HTTPS, or follow its files, until cancelled. It reads no configuration file."""
