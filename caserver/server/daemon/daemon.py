@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
+from msgspec.structs import replace
 
 from caserver.common.awaiting import first, shielded, wait_at_most
 from caserver.common.environment import SystemClock, SystemEntropy
@@ -57,7 +58,7 @@ from caserver.server.keys.raft_keys import RaftKeys, StorageKeys
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.to_leader import NoPeers
 from caserver.server.providers.registry import config_formats
-from caserver.server.raft.storage.data_dir import REMOVED, Removed
+from caserver.server.raft.storage.data_dir import REMOVED, Removed, cluster_of
 from caserver.server.raft.storage.journal import JournalFailed
 from caserver.server.replication.log import is_removed
 
@@ -164,6 +165,7 @@ class _Agent:
         backups = await own_backups(config, SnapshotKeys(keyring), clock=clock, disk=DetachedWorkers())
         restored = begin_from_folder(config, backups, entropy) or restored
         backups = since_beginning(config.data_dir, backups)
+        config = _with_stored_ca(config)
         self._settings = Reloading(
             config,
             read=self._read,
@@ -306,6 +308,13 @@ def _check_room(waiting: int, connections: int, listeners: int) -> None:
             f"only {connections} connections: restart the server with at least {files} open files "
             "(LimitNOFILE, or `ulimit -n`)"
         )
+
+
+def _with_stored_ca(config: AgentConfig) -> AgentConfig:
+    """Enable Connect if the data directory has a CA. The state may show that only after the next election."""
+    if config.connect.enabled or config.data_dir is None or cluster_of(config.data_dir) is None:
+        return config
+    return replace(config, connect=replace(config.connect, enabled=True))
 
 
 def _initial_configuration(config: AgentConfig) -> CAConfiguration | None:
