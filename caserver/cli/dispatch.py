@@ -12,11 +12,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
-from caserver.cli.calls.api import CallFailed
-from caserver.cli.calls.own_flags import advising_with
+from caserver.cli.calls.api import API_FLAGS, CallFailed
 from caserver.cli.calls.spiffe_ids import with_names
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError
+from caserver.cli.frame.own_flags import advising_with
 from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.cli.manual import overview
 from caserver.cli.printers.output import complain, listed_faults, say
@@ -94,7 +94,7 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
         return 0
     row = ROW_OF[command.words]
     parsed = replace(parsed, token_variables=row.token_variables(command.words))
-    with advising_with(parsed):
+    with advising_with(parsed.given, {flag.name for flag in API_FLAGS}):
         return _run_parsed(command, parsed, environ)
 
 

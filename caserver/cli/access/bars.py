@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from caserver.cli.access.acl import ACL, FORMAT, acl_command
 from caserver.cli.access.texts import PLAIN, labelled
 from caserver.cli.calls import routes
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.results import show_data
 

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Literal
 
 from caserver.cli.access.texts import AccessPrinter, labelled
-from caserver.cli.calls.own_flags import with_own_flags
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
@@ -200,7 +200,7 @@ def _counts(unlisted: Counter[str]) -> Iterator[str]:
     if gone := unlisted["gone"]:
         yield f"Gone: {counted(gone, 'machine')}, shut down or dismissed."
     if unlisted:
-        yield "Such hosts end with their leaves. To list them, as after a theft, run: caserver hosts -all"
+        yield f"Such hosts end with their leaves. To list them, as after a theft, run: {with_own_flags('caserver hosts -all')}"
 
 
 def _unverified(hosts: list[HostAnswer]) -> Iterator[str]:
@@ -213,7 +213,10 @@ def _unverified(hosts: list[HostAnswer]) -> Iterator[str]:
 def _meanings(words: set[str]) -> list[str]:
     notes = [f"{word}: {meaning}" for word, (_, meaning) in _WORDS.items() if meaning and word in words]
     return (
-        [*notes, "For details and remedies, run `caserver doctor`, or give a name to `caserver hosts read`."]
+        [
+            *notes,
+            f"For details and remedies, run `{with_own_flags('caserver doctor')}`, or give a name to `caserver hosts read`.",
+        ]
         if notes
         else []
     )

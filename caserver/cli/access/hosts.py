@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, Collection, acl_command, full_id
 from caserver.cli.access.host_texts import HostPrinter, host_listing, leaf_names
 from caserver.cli.calls import routes
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Parsed, Subject, Takes, UsageError
 from caserver.cli.frame.names import NAME_MEMBERS, given_names, name_flags
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID
 from caserver.cli.printers.output import complain, say, table, warn
 from caserver.cli.printers.results import show_data

@@ -17,10 +17,10 @@ from caserver.cli.access.hosts import NAME_FLAGS
 from caserver.cli.access.new_secrets import OUT, NewSecret, deliver, undelivered
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import CallFailed
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
 from caserver.cli.frame.names import given_names
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.lists import SHORT_ID, seconds_since, span
 from caserver.cli.printers.output import complain, escaped, warn
 from caserver.cli.printers.results import conclude

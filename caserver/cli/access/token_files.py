@@ -15,9 +15,9 @@ from caserver.cli.access.new_secrets import NewSecret, deliver, undelivered
 from caserver.cli.access.texts import AccessPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, escaped
 from caserver.client.refusals import is_unknown_token
 from caserver.common.file_marks import is_marked, mark

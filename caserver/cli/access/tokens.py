@@ -13,9 +13,9 @@ from caserver.cli.access.policies import full_policy_id
 from caserver.cli.access.texts import PLAIN, AccessPrinter
 from caserver.cli.access.token_files import deliver_token, new_token, token_with_secret
 from caserver.cli.calls import routes
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.failures import Action, ActionByID, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.output import counted

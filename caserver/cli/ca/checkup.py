@@ -13,10 +13,10 @@ from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, NO_TOKENS, may_lack_ro
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
-from caserver.cli.calls.own_flags import with_own_flags_in
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.own_flags import with_own_flags_in
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import server_now

@@ -6,8 +6,8 @@ import shlex
 from typing import NamedTuple
 
 from caserver.cli.calls.api import API_FLAGS
-from caserver.cli.calls.own_flags import flag_words
 from caserver.cli.frame.flags import DRY_RUN, Parsed
+from caserver.cli.frame.own_flags import flag_words
 
 CONTINUE = "caserver revoke -continue"
 
@@ -36,4 +36,4 @@ def next_line(command: str, parsed: Parsed, *kept: str) -> str:
 
 
 def _line(command: str, parsed: Parsed, names: list[str]) -> str:
-    return " ".join([command, *flag_words(parsed, names)])
+    return " ".join([command, *flag_words(parsed.given, names)])

@@ -13,6 +13,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, show_list
 from caserver.cli.printers.output import as_json, escaped, format_flag, left, say, server_now, table
@@ -83,10 +84,10 @@ def _listing(document: Roots, answer: Answer) -> Listing:
     return Listing(
         ("ID", "State", "Key", "Expires", "Left"),
         rows,
-        "The CA has no root yet. Find out why with: caserver doctor",
+        f"The CA has no root yet. Find out why with: {with_own_flags('caserver doctor')}",
         [
             f"Trust domain: {document['TrustDomain']}",
-            "To export the certificates: caserver roots -format=pem > roots.pem",
+            f"To export the certificates: {with_own_flags('caserver roots -format=pem')} > roots.pem",
         ]
         if rows
         else [],

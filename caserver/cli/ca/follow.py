@@ -14,9 +14,9 @@ from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Rotation, holders_of
 from caserver.cli.ca.told import Told
 from caserver.cli.calls.api import API
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.calls.retries import persistently
 from caserver.cli.frame.flags import CommandFailed, Flag, Parsed, Takes, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import escaped, warning
 from caserver.health.holders import check_unattended

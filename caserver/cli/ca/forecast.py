@@ -10,7 +10,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Parsed
-from caserver.cli.printers.output import advice, format_flag, left, server_now, show, table
+from caserver.cli.printers.output import format_flag, left, server_now, show, table
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Forecast
@@ -33,9 +33,9 @@ def _shown(document: Forecast, now: datetime | None) -> str:
     rows = [["Act At", "Left", "By", "Subject", "Action"]]
     for each in events:
         by = "caserver" if each["Automatic"] else "you"
-        rows.append([each["ActAt"], left(each["ActAt"], now), by, each["Subject"], advice(each["Action"])])
+        rows.append([each["ActAt"], left(each["ActAt"], now), by, each["Subject"], each["Action"]])
     text += f"\n\n{table(rows)}"
-    if problems := [f"{each['Subject']}: {advice(each['Problem'])}\n" for each in events if each["Problem"]]:
+    if problems := [f"{each['Subject']}: {each['Problem']}\n" for each in events if each["Problem"]]:
         text += "\nProblems:\n" + "".join(problems)
     return text
 

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holders import Progress, is_partner, name_of, shared_remedy
 from caserver.cli.ca.told import Told
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
 from caserver.common.former_sentences.health import partner_domain

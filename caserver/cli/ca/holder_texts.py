@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holders import Rotation, shared_remedy
 from caserver.cli.ca.told import Told
-from caserver.cli.calls.own_flags import with_own_flags
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, table
 from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
@@ -108,7 +108,7 @@ def left_out(
         if group:
             found += named({**group, "Named": group["Named"][:_LEFT_OUT_MAX]}, f"Holder that {title}")
             is_cut |= len(group["Named"]) > _LEFT_OUT_MAX
-    return found + (["For longer lists, run: caserver holders"] if is_cut else [])
+    return found + ([f"For longer lists, run: {with_own_flags('caserver holders')}"] if is_cut else [])
 
 
 def without_repeats(paragraphs: Sequence[str]) -> list[str]:

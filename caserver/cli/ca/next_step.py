@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from caserver.cli.ca.verdict import Verdict
-from caserver.cli.calls.own_flags import with_own_flags, with_own_flags_in
+from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
 from caserver.cli.printers.output import left
 from caserver.common.former_sentences.health import expiry_kind
 from caserver.common.problems import ExpiryKind

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
-from caserver.cli.printers.output import advice, as_json, complain, counted, escaped, say, say_now, table, warning
+from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
 from caserver.cli.printers.results import DRY_RUN_DONE
 from caserver.common.text.fields import ROOT_ID_SHOWN
 
@@ -32,7 +32,7 @@ class PlanPrinter:
             if blockers:
                 complain("\n" + "\n\n".join(blockers))
         elif plan and plan.get("Faults"):
-            say("This change would be refused:\n\n" + "\n".join(map(advice, plan["Faults"])))
+            say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
         elif parsed.switch(DRY_RUN.name):
             say_now(self._planned(escaped(plan), blockers))
         else:
@@ -99,7 +99,7 @@ def _effects(plan: Plan, rotation: RootChange) -> Iterator[str]:
         yield f"Running services get new leaves within {rotation['ReissueSeconds']} s."
     if rotation["OldRootRemovedAt"]:
         yield f"The old root stays trusted until {rotation['OldRootRemovedAt']}."
-    yield from map(advice, plan["Effects"])
+    yield from plan["Effects"]
 
 
 def warning_lines(plan: Plan | None) -> list[str]:
@@ -116,10 +116,7 @@ def details(plan: Plan | None, *, dry_run: bool, with_ids: Callable[[str], str] 
     """Return the paragraphs of an escaped plan, without its warnings. ``with_ids`` gets no values of settings."""
     if not plan or not plan.get("Effect"):
         return []
-    return [
-        *_changes(plan),
-        *(advice(with_ids("\n".join(lines))) for lines in _paragraphs(plan, dry_run=dry_run) if lines),
-    ]
+    return [*_changes(plan), *(with_ids("\n".join(lines)) for lines in _paragraphs(plan, dry_run=dry_run) if lines)]
 
 
 def _paragraphs(plan: Plan, *, dry_run: bool) -> Iterator[list[str]]:

@@ -15,9 +15,9 @@ from caserver.cli.ca.revoke_calls import UNFINISHED, Send
 from caserver.cli.ca.revoke_narrator import Narrator
 from caserver.cli.ca.revoke_notes import removal
 from caserver.cli.ca.revoke_request import finishing
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.calls.retries import persistently, status_of
 from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import escaped, warning
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from caserver.cli.ca.holders import holders_of
 from caserver.cli.ca.plan_texts import ROTATED, PlanPrinter
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
-from caserver.cli.calls.own_flags import with_own_flags
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Parsed, Takes
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, escaped
 
 _WAIT = Flag(

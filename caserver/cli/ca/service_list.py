@@ -11,6 +11,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import (
     format_flag,
@@ -57,7 +58,7 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
     if document.get("Unknown"):
         notes.append(f"It is unknown who else needs an old root: {document['Unknown']}.")
     if problems:
-        notes.append("To see what is wrong and what to do, run: caserver doctor")
+        notes.append(f"To see what is wrong and what to do, run: {with_own_flags('caserver doctor')}")
     nothing = f"No service matches. Services with a valid leaf: {document['Total']}.\n"
     text = table(rows) if services else nothing if document["Total"] else "No service has a valid leaf.\n"
     return "\n".join([text, *notes])

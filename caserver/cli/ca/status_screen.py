@@ -13,7 +13,7 @@ from caserver.cli.ca.checkup import label
 from caserver.cli.ca.holder_narrator import awaited
 from caserver.cli.ca.next_step import next_step
 from caserver.cli.ca.verdict import Verdict
-from caserver.cli.calls.own_flags import with_own_flags
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.lists import relative
 from caserver.cli.printers.output import counted, left

@@ -5,7 +5,6 @@ Begin with ``api``.
 * ``api``: which address, TLS files and token a command uses; sends its requests.
 * ``routes``: each route with its types; generated. ``endpoint``: the class of such a route.
 * ``failover``: when a request goes on to the next server. ``retries``: repeats it during an outage.
-* ``own_flags``: gives an advised command the user's flags that reach the servers.
 * ``levels``: refuses a feature above the cluster level.
   ``spiffe_ids``: accepts a SPIFFE ID in place of a service's name.
 """

@@ -6,6 +6,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.frame.failures import Phrase
 from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.health.holders import FINISHING_LEVEL, level_of
 
 
@@ -20,5 +21,5 @@ def require_level(level: int, feature: str) -> None:
     if level < FINISHING_LEVEL:
         raise CommandFailed(
             f"{feature} needs cluster level {FINISHING_LEVEL}, but this cluster has {f'level {level}' if level else 'a lower level'}. "
-            f"Nothing has changed.\nUpgrade all servers to release 0.5.0, and run: caserver upgrade finish"
+            f"Nothing has changed.\nUpgrade all servers to release 0.5.0, and run: {with_own_flags('caserver upgrade finish')}"
         )

@@ -12,6 +12,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn, warn_of_even_servers
@@ -97,8 +98,8 @@ def _listing(servers: list[ListedServer]) -> Listing:
     elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
         notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
     if any(each["Health"] != "ok" for each in servers):
-        notes.append("For details and remedies, run `caserver doctor`.")
-    empty = "This server has not joined a cluster yet. Find out why with: caserver doctor"
+        notes.append(f"For details and remedies, run `{with_own_flags('caserver doctor')}`.")
+    empty = f"This server has not joined a cluster yet. Find out why with: {with_own_flags('caserver doctor')}"
     return Listing(("Name", "Address", "Role", "Health", "Release"), by_name(rows), empty, notes)
 
 
@@ -160,7 +161,7 @@ def _add_peer(parsed: Parsed, environ: Mapping[str, str]) -> None:
 def _failed(api: API, action: Action, exc: ClientError) -> CommandFailed:
     """Return the error of a change of the list. Former releases have no route to add, and refuse to remove."""
     if exc.code is ErrorCode.METHOD_NOT_ALLOWED:
-        steps = "Upgrade every server, then run `caserver upgrade finish`"
+        steps = f"Upgrade every server, then run `{with_own_flags('caserver upgrade finish')}`"
         return ActionFailed(action, f"the release of this server is older than 0.2.0\n{steps}")
     return CallFailed(action, exc, api)
 

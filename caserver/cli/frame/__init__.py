@@ -7,5 +7,6 @@ Begin with ``flags``.
 * ``durations``: the flags for timeouts. ``names``: the flags that grant DNS names and addresses.
 * ``stray_arguments``: the unexpected arguments of which a released spelling only warns.
 * ``failures``: a failed action with its cause, and usage errors.
+* ``own_flags``: gives an advised command the user's flags that reach the servers.
 * ``waiting``: the clock and the pauses. ``garbage``: saves time by collecting garbage rarely.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.wording.causes import after, capitalized, lacks_only_a_leader
 from caserver.cli.wording.printer import printer
 from caserver.client.client import ClientError
@@ -72,7 +73,7 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
     if wording.remedy:
         lines.append(capitalized(wording.remedy))
     elif lacks_only_a_leader(cause):
-        lines.append("Find out why: caserver doctor")
+        lines.append(f"Find out why: {with_own_flags('caserver doctor')}")
     return "\n".join(lines)
 
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from caserver.cli.frame.flags import Flag, Parsed, Takes
 from caserver.cli.printers.colour import plain
-from caserver.cli.printers.output import DocumentT, advice, escaped, say, table
+from caserver.cli.printers.output import DocumentT, escaped, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.wording.printer import printer
 
@@ -47,8 +47,8 @@ def _show_lines(parsed: Parsed, listing: Listing, in_full: Callable[[], None]) -
     if listing.rows:
         say(table(_fitted(listing)))
     else:
-        say(advice(listing.empty))
-    return say(advice("\n" + "\n".join(listing.notes))) if listing.notes else None
+        say(listing.empty)
+    return say("\n" + "\n".join(listing.notes)) if listing.notes else None
 
 
 def _fitted(listing: Listing) -> list[Sequence[str]]:

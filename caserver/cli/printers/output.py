@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Sequence
-from contextvars import ContextVar
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TextIO, TypeVar, cast
 
@@ -27,12 +26,6 @@ DocumentT = TypeVar("DocumentT")
 
 _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed as several lines
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
-COMPLETE_ADVICE = ContextVar[Callable[[str], str]]("complete advice", default=str)  # set by ``calls.own_flags``
-
-
-def advice(text: str) -> str:
-    """Return a message whose advised commands have the flags by which the user has reached the servers. Not for data."""
-    return COMPLETE_ADVICE.get()(text)
 
 
 def say(text: str) -> None:
@@ -47,8 +40,8 @@ def say_now(text: str) -> None:
 
 
 def complain(text: str) -> None:
-    """Print a message to standard error, ending the line."""
-    _write(advice(text), sys.stderr)
+    """Print to standard error, ending the line."""
+    _write(text, sys.stderr)
 
 
 def _write(text: str, stream: TextIO) -> None:
@@ -58,7 +51,7 @@ def _write(text: str, stream: TextIO) -> None:
 def warning(text: str) -> str:
     """Return the line of a warning."""
     label = paint("Warning:", Colour.WARNING)
-    return f"{label} {advice(text)}"
+    return f"{label} {text}"
 
 
 def warn(warnings: list[str]) -> None:
