@@ -25,8 +25,8 @@ def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
 
 
 def _replace_data(server: str, facts: Facts) -> Remedy:
-    if not facts.servers:  # only the leader knows whether the other servers can take over
-        return outside("stop no server, and repair the connection to the leader first")
+    if facts.silent or not facts.is_led:  # it is unknown whether the other servers have their data
+        return outside("stop no server, and repair the other problems first")
     lost = sum(any(fault.code == DATA_LOST for fault in each.faults) for each in facts.conditions)
     down = [each["Name"] for each in facts.servers if not each["Healthy"]]
     return replace_data(server, servers=len(facts.servers), lost=lost, down=[name for name in down if name != server])

@@ -1,0 +1,37 @@
+"""The remedy for a running server without its files depends on the other servers."""
+
+import re
+
+import pytest
+
+from tests.features.health.site import DOWN, site_of
+
+
+async def remedies_for_lost_data(site, *servers):
+    for server in servers:
+        site.world.rafts[server].lost_files = ("raft.log",)
+    findings = (await site.while_time_passes(site.checks()))["Findings"]
+    return [found["Remedy"] for found in findings if found["Code"] == "DataLost"]
+
+
+async def test_a_server_without_its_files_stops_only_when_the_others_run(site):
+    site.world.rafts["n1"].unhealthy["n3"] = DOWN
+
+    (remedy,) = await remedies_for_lost_data(site, "n2")
+
+    assert re.search(r"start n3.*; then stop n2", remedy)
+
+
+async def test_servers_without_their_files_rejoin_only_beside_a_majority_of_disks(site):
+    assert ["lost-server" in each for each in await remedies_for_lost_data(site, "n1")] == [True]
+    assert ["caserver backup" in each for each in await remedies_for_lost_data(site, "n2")] == [True, True]
+
+
+@pytest.mark.parametrize("silent", ["n1", "n3"])
+async def test_a_server_without_its_files_keeps_running_while_the_others_are_unknown(silent):
+    async with site_of("n2") as site:
+        del site.world.hop.servers[silent]
+
+        (remedy,) = await remedies_for_lost_data(site, "n2")
+
+    assert remedy.startswith("stop no server")
