@@ -111,7 +111,7 @@ def assemble(
     reload: Callable[[], Awaitable[Reloaded]],
     certificate: Callable[[], Validity | None] = lambda: None,
     https_fault: Callable[[], str] = str,
-    secret_faults: Callable[[], Sequence[Fault]] = tuple,
+    start_faults: Callable[[], Sequence[Fault]] = tuple,
     try_secret: Callable[[], Awaitable[None]] | None = None,
     key_history: Callable[[], KeyHistory] = KeyHistory,
     trail: Trail | None = None,
@@ -127,7 +127,7 @@ def assemble(
 
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
-    ``https_fault`` why its files are not in force, ``secret_faults`` those of a sealed secret. ``download`` reaches the
+    ``https_fault`` why its files are not in force, ``start_faults`` why the next start would fail. ``download`` reaches the
     endpoints of partners.
     """
     config, omissions = settings(), Omissions()
@@ -147,7 +147,7 @@ def assemble(
             *reach.faults,
             *audit.faults,
             *schedule.faults(),
-            *secret_faults(),
+            *start_faults(),
             *([receipts.storage_fault] if receipts.storage_fault else []),
             *([Fault("HTTPSFilesRejected", reason)] if (reason := https_fault()) else []),
             *upkeep.faults,
@@ -265,7 +265,7 @@ def assemble(
             **cluster_servers.handlers,
             **recent.handlers,
             **receipts.handlers,
-            ReadBackups: partial(_report_backups, schedule, secret_faults),
+            ReadBackups: partial(_report_backups, schedule, start_faults),
             **reach.handlers,
             **libraries.handlers,
             **conditions.handlers,

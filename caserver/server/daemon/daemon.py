@@ -208,7 +208,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
-            secret_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
+            start_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
             try_secret=partial(self._sealed.try_now, lambda: self._settings.config),
             key_history=lambda: secrets.history,
             trail=trail,
