@@ -16,12 +16,12 @@ from caserver.server.daemon.supervision import Supervisor
 from tests.testkit.api.acl_world import MASTER, guarded
 from tests.testkit.api.led_fleet import QUIET, LedFleet
 from tests.testkit.api.revoking import Agent
-from tests.testkit.doubles.fakes import ManualClock
+from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.operator.obeying import Printed
 from tests.testkit.operator.terminal import typed
 
 _STEP = 5  # seconds in which hosts follow a change
-_BLOCKED_AFTER = 0.05  # real seconds after which a request must be waiting for the clock
+_BLOCKED_AFTER = 0.05  # real seconds between two looks whether a request waits for the clock
 
 
 class Simulated:
@@ -68,11 +68,16 @@ class Simulated:
         with timed_by(CommandClock(self.clock.now, self.clock.monotonic, sleep)):
             command = asyncio.ensure_future(asyncio.to_thread(typed, words, environ))
         while not (await asyncio.wait([command], timeout=_BLOCKED_AFTER))[0]:
-            if self.world.server._responder._running and not self._is_pausing:
+            if await self._is_blocked():
                 await self.clock.advance(0.5)
         if self.fleet.state.index != index:
             await self.fleet.pass_time(0)  # the change wakes the agents
         return command.result()
+
+    async def _is_blocked(self) -> bool:
+        """Return whether a request waits for the clock. One that is only slow must not move it, because the agents stand still."""
+        await settle()
+        return bool(self.world.server._responder._running) and not self._is_pausing
 
     async def _pause(self, seconds: float) -> None:
         self._is_pausing = True
