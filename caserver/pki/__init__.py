@@ -6,7 +6,8 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
   ``leaf_check``: checks the result.
 * ``keys``: reads keys, and refuses weak ones. ``key_algorithm``: explains an unsupported key.
   ``post_quantum/``: ML-DSA.
-* ``csr``: makes and checks CSRs. ``subjects``: parses a subject. ``key_proof``: a kubelet's proof in place of a CSR.
+* ``csr``: makes and checks CSRs. ``csr_names``: compares their further names with the grant.
+* ``subjects``: parses a subject. ``key_proof``: a kubelet's proof in place of a CSR.
 * ``serials``: serial numbers. ``key_marks``: the digest of the key in them. ``sizes``: the size limit of a chain.
 * ``spiffe``: valid trust domains and SPIFFE IDs. ``dns_names``: templates of DNS names.
   ``granted_names``: the spelling and the limits of granted names.

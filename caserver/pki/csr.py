@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from functools import lru_cache
-from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -35,7 +34,7 @@ _ECDSA = {
 # Attributes that contain extensions: PKCS#9 extensionRequest and Microsoft's variant.
 _EXTENSION_REQUESTS = frozenset(map(x509.ObjectIdentifier, ("1.2.840.113549.1.9.14", "1.3.6.1.4.1.311.2.1.14")))
 # DER (X.690, RFC 5280): tags, and OIDs of extensions.
-_BOOLEAN, _EMAIL_TAG, _DNS_TAG, _URI_TAG, _IP_TAG = 0x01, 0x81, 0x82, 0x86, 0x87
+_BOOLEAN, _EMAIL_TAG, DNS_TAG, _URI_TAG, IP_TAG = 0x01, 0x81, 0x82, 0x86, 0x87
 _ALTERNATIVE_NAME, _BASIC_CONSTRAINTS = bytes.fromhex("551d11"), bytes.fromhex("551d13")
 _EMPTY = bytes.fromhex("3000")
 _SHORT = 512  # bytes; longer extension requests are unusual and would fill the memory
@@ -81,16 +80,6 @@ class NamedCSR(Struct, frozen=True):
     def proven_key(self) -> bytes:
         """Return ``proven_key`` of the request."""
         return proven_key(self.request)
-
-    def require_within(self, names: tuple[str, ...], addresses: tuple[bytes, ...] = ()) -> None:
-        """Raise InvalidCSR if it asks for a name that its leaf would lack, so that the caller learns it now."""
-        for tag, name in self.other_names:
-            if not (
-                name.lower().decode("latin-1") in names if tag == _DNS_TAG else tag == _IP_TAG and name in addresses
-            ):
-                own = ", ".join([*names, *(str(ip_address(each)) for each in addresses)])
-                allowed = f"its URI and {own} are" if own else "one URI is"
-                raise InvalidCSR(f"CSR SAN contains other names than the SPIFFE ID; only {allowed} allowed")
 
 
 def read_csr(text: str, *, trust_domain: str, datacenter: str, service: str = "") -> NamedCSR:

@@ -29,6 +29,7 @@ from caserver.pki.certificates import extension, key_id, load_certificate, publi
 from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
 from caserver.pki.checks import Check, check_service_names
 from caserver.pki.csr import read_csr
+from caserver.pki.csr_names import require_within
 from caserver.pki.dns_names import dns_names
 from caserver.pki.given_chain import key_usage_fault
 from caserver.pki.granted_names import by_kind, host_names
@@ -371,10 +372,13 @@ def check_csr(
     try:
         named = read_csr(pem, trust_domain=trust_domain, datacenter=datacenter)
         service = named.service_id.service
-        names, addresses = by_kind((*dns_names(service, domains), *(granted or {}).get(service, ())))
-        named.require_within(names, tuple(ip_address(each).packed for each in addresses))
+        own = (granted or {}).get(service, ())
+        names, addresses = by_kind((*dns_names(service, domains), *own))
+        require_within(named, names, tuple(ip_address(each).packed for each in addresses), own)
         public_key = named.proven_key()
     except InvalidCSR as exc:
+        if exc.remedy:
+            return [Check("CSR", exc.bare_detail).with_remedy(exc.remedy)]
         uri = ServiceID(trust_domain, datacenter, "SERVICE").uri
         remedy = (
             "create it again, with the name of the service: openssl req -new -newkey ec -pkeyopt ec_paramgen_curve:P-256 "

@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from caserver.errors import InvalidCSR
 from caserver.pki import keys
 from caserver.pki.csr import MAX_CSR_CHARS, NamedCSR, make_csr, read_csr
+from caserver.pki.csr_names import require_within
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.builders.mesh import DATACENTER, LEAF_KEY, TRUST_DOMAIN
 from tests.testkit.keys import ed25519_key, private_key
@@ -31,7 +32,7 @@ def check(*pems: str) -> list[NamedCSR | InvalidCSR]:
 def checked(pem: str) -> NamedCSR | InvalidCSR:
     try:
         named = read_csr(pem, trust_domain=TRUST_DOMAIN, datacenter=DATACENTER)
-        named.require_within(())
+        require_within(named, ())
         named.proven_key()
     except InvalidCSR as refused:
         return refused

@@ -35,6 +35,7 @@ from caserver.errors import (
 )
 from caserver.pki.chain import check_external_leaf
 from caserver.pki.csr import NamedCSR, read_csr
+from caserver.pki.csr_names import require_within
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
 from caserver.server.authority.ca_keys import CAKeys, Issuer
@@ -59,6 +60,7 @@ from caserver.server.state.views.leaf_contents import (
     LeafGrant,
     for_own_key,
     grant_for,
+    granted_names,
     revision_for,
     settings_of,
     type_refusal,
@@ -214,7 +216,7 @@ class Issuance:
             caller, host_id = authorize(named.service_id.service)
             host_id = host_id if terms else ""
             grant = grant_for(state, named.service_id.service, datacenter=self._datacenter, host_id=host_id, ttl=ttl)
-            named.require_within(grant.dns_names, grant.ip_addresses)
+            require_within(named, grant.dns_names, grant.ip_addresses, granted_names(state, grant.service))
             self._admit(caller, state, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)

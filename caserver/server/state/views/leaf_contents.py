@@ -6,7 +6,7 @@ Step 5 of a leaf: check the request.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from ipaddress import ip_address
 
@@ -96,6 +96,12 @@ def grant_for(state: CAState, service: str, *, datacenter: str, host_id: str = "
         own.revision,
         own.key_type,
     )
+
+
+def granted_names(state: CAState, service: str) -> Iterator[str]:
+    """Yield the DNS names and IP addresses that an operator has granted to a service, without those of single hosts."""
+    for claim in grants_of(state).services.get(service, NO_GRANT).claims:
+        yield claim.name
 
 
 def type_refusal(grant: LeafGrant, public_key: bytes) -> InvalidCSR | None:
