@@ -25,6 +25,7 @@ from msgspec import Struct
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.failures import ConnectionCode, ConnectionFailed
 from caserver.client.host_keys import StoredKey, adopt
 from caserver.client.host_proofs import Joined, Proofs
 from caserver.client.join_file import read_invitation
@@ -124,6 +125,10 @@ def join_with(
         if isinstance(given, MachineString):
             joined, own_id = msgspec.structs.replace(joined, auth_method=given.auth_method), answer.headers.get(_HOST)
         _record(state_dir, joined, key, own_id)
+    except ConnectionFailed as exc:
+        if exc.code is ConnectionCode.NOT_TLS and not wanted.access.servers:  # a join string has only HTTPS
+            exc.remedy = f"{source} names a port without TLS; repeat `caserver invite` with the HTTPS port in -server, or without -server"
+        raise
     except OSError as exc:
         raise ClientError(f"cannot write to {state_dir}: {exc.strerror}", "correct that, and try again") from exc
     return answer

@@ -166,3 +166,13 @@ async def test_a_host_keeps_the_ca_that_its_join_string_names(world, machine):
         await server.close()
 
     assert machine.access.authorities == ca.pems
+
+
+async def test_a_join_string_with_the_port_of_http_needs_a_new_invitation(world, machine):
+    machine.servers = ()
+
+    with pytest.raises(ClientError) as refusal:
+        await machine.join(await invitation(world, "{}:{}".format(*world.server.addresses[0])))
+
+    assert "`caserver invite`" in refusal.value.remedy
+    assert "http://" not in refusal.value.remedy
