@@ -36,7 +36,7 @@ from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Workers
 from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
-from caserver.host.workload.check_names import Found, Name, NameSearch
+from caserver.host.workload.check_names import Found, Name, NameSearch, shown_instead
 from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
@@ -53,6 +53,9 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 _RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
+_OTHER_PROGRAM = (
+    "if another program has this address, correct check; otherwise give it the files of this service, and reload it"
+)
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -86,6 +89,8 @@ class _Sight(Struct, frozen=True):
     unseen: _Unseen | None = None
     greets: bool = False  # so ``unseen`` is not caused by a program that only starts
     asked_for: str = ""
+    presents: str = ""  # the identity of ``chain``, unless it is that of the service
+    is_other_service: bool = False  # so a repeated command would probably disturb a healthy program
 
 
 class Check:
@@ -239,7 +244,8 @@ class Check:
                 self.roots = roots
             elif seen.has_roots is False and self.roots == roots:
                 self.roots = None
-            self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
+            if not seen.is_other_service:
+                self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
         else:
             self.obstacle = seen.failure
         self._on_change()
@@ -277,6 +283,8 @@ class Check:
             log.info("the program answers again")
         elif self.obstacle is None:
             log.info("the program has its identity again")
+        elif seen.presents:
+            log.warning("the address in check presents another identity", presents=seen.presents, remedy=_OTHER_PROGRAM)
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
             log.warning("the program has not loaded its identity", outdated=part)
@@ -333,6 +341,7 @@ class Check:
             if not first.chain:
                 return self._without_handshake(found)
             chain = _served_chain(first, leaf, roots)
+            presents, is_other_service = shown_instead(first, leaf)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
             if has_roots is not False and first.request and chain == leaf.chain:
@@ -353,7 +362,15 @@ class Check:
             return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))
         except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
-        return _Sight(chain, has_roots, is_proof=is_proof, needs_proof=bool(gone), asked_for=found.asked_for)
+        return _Sight(
+            chain,
+            has_roots,
+            is_proof=is_proof,
+            needs_proof=bool(gone),
+            asked_for=found.asked_for,
+            presents=presents,
+            is_other_service=is_other_service,
+        )
 
     def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
         """Return chain and key of the former leaves that we can present. The refusal of an expired leaf proves nothing."""

@@ -12,11 +12,14 @@ from caserver.client.leaf import Leaf
 from caserver.client.model.leaves import names_of
 from caserver.client.probe import Handshake
 from caserver.common.net.tls_errors import GreetsFirst
+from caserver.errors import InvalidCSR
 from caserver.pki.certificates import read_first, uri_sans
 from caserver.pki.granted_names import is_address
+from caserver.pki.spiffe import parse_service_uri
 
 Name = str | None  # None asks for no name
 _ANY_LABEL = "caserver-check"  # in the place of a wildcard
+_SHOWN_MAX = 300  # characters of a foreign identity
 
 
 class Found(Struct, frozen=True):
@@ -76,6 +79,18 @@ def _site_with_request(leaf: Leaf, names: Iterable[Name], shake: Callable[[Name]
         if not _may_depend_on_name(handshake):
             break
     return None
+
+
+def shown_instead(handshake: Handshake, leaf: Leaf) -> tuple[str, bool]:
+    """Return the identity in a handshake unless it is that of the leaf, and whether it is the ID of another service."""
+    if _shows(handshake, leaf.spiffe_id):
+        return "", False
+    shown = read_first(handshake.chain)
+    try:
+        uri, *_ = uri_sans(shown)
+        return uri[:_SHOWN_MAX], parse_service_uri(uri).service != leaf.service
+    except (ValueError, InvalidCSR, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return shown.subject.rfc4514_string()[:_SHOWN_MAX] or "a certificate without a SPIFFE ID", False
 
 
 def _shows(handshake: Handshake, spiffe_id: str) -> bool:
