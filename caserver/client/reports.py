@@ -208,6 +208,12 @@ class Reporter:
                 self._verdicts[service] = trial_id, verdict
                 self._changed.notify_all()
 
+    def repeat(self) -> None:
+        """Report all services again, with their list."""
+        with self._changed:
+            self._sent = {}
+            self._changed.notify_all()
+
     def finish(self, timeout: float, *, shuts_down: bool = False) -> None:
         """Send the last report, with one attempt. Wait for it for ``timeout`` seconds at most.
 

@@ -34,8 +34,8 @@ def read_state(path: Path) -> Identities:
         return Identities()
 
 
-def write_state(path: Path, identities: Identities) -> None:
-    """Save identities with their keys, unless the file has them; OSError if that fails."""
+def write_state(path: Path, identities: Identities) -> bool:
+    """Save identities with their keys, unless the file has them. Return whether it was written; OSError if that fails."""
     leaves = {**identities.unused, **identities.leaves}
     stored: dict[str, object] = {"version": 0, "bundle": identities.bundle, "leaves": leaves, "trust": identities.trust}
     if (bundles := replace(identities.bundles, untouched=frozenset())) != Bundles():
@@ -43,9 +43,10 @@ def write_state(path: Path, identities: Identities) -> None:
     data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
         if path.is_char_device() or read_regular(path, own=True) == data:  # /dev/null: the user wants no file
-            return
+            return False
     with replacing(path, is_own=_is_state) as file:
         file.write(data)
+    return True
 
 
 def _is_state(data: bytes) -> bool:

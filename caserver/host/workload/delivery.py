@@ -95,6 +95,7 @@ class Delivery:
         self.outdated: Collection[Leaf] = ()  # leaves that do not count as the newest
         self.complete = asyncio.Event()  # every service has the newest leaf
         self.settled = asyncio.Event()  # the same, but for those that are refused, or are foreign
+        self.repairs = 0  # how often it has replaced files that something else had changed
         self._source = source
         self._commands = commands
         self._clock, self._workers = clock, workers
@@ -290,6 +291,7 @@ class Delivery:
             return str(exc)
         self._revisions[workload.service] = revision
         if is_known:
+            self.repairs += 1
             _log.warning("files written again", service=workload.service, directory=directory)
         return ""
 

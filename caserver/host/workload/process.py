@@ -184,6 +184,8 @@ class Agent:
         self._authorities, self._saved_authorities = Authorities(), tuple[str, ...]()
         self._saved_servers, self._new_servers = tuple[str, ...](), asyncio.Event()
         self._saving, self._is_unsaved = asyncio.Lock(), False  # of the state file
+        self._saved: tuple[Settings, Identities] | None = None
+        self._state_repairs = 0  # like ``Delivery.repairs``
         self._stopping, self._reloading = asyncio.Event(), asyncio.Event()
 
     @property
@@ -318,16 +320,28 @@ class Agent:
             self._ca.close()
 
     async def _keep_state(self) -> None:
+        """Keep the state file up to date, and report again after another process has used our files.
+
+        A process with the same state has our name, so its reports replace ours. While it goes on changing the files, a
+        repetition would only replace its reports in turn.
+        """
+        reported = seen = 0
         while True:
             version = self._newest.identities.version
             self._new_servers.clear()
             await self._save_state()
+            before, seen = seen, self._state_repairs + self._delivery.repairs
+            if reported < before == seen:
+                reported = seen
+                self._reporter.repeat()
             await wait_at_most(self._clock, CHECK, first(self._newest.changed(version), self._new_servers.wait()))
 
     async def _save_state(self) -> None:
         async with self._saving:
             try:
-                await self._workers.run(remember, self._settings, self._newest.identities)
+                wanted = self._settings, self._newest.identities
+                self._state_repairs += await self._workers.run(remember, *wanted) and wanted == self._saved
+                self._saved = wanted
                 await self._save_learned()
             except (ClientError, OSError) as exc:
                 if not self._is_unsaved:

@@ -45,11 +45,12 @@ async def recall_in_time(settings: Settings, running: Identities, clock: Clock, 
         return running
 
 
-def remember(settings: Settings, identities: Identities) -> None:
-    """Bring the state file up to date; OSError if that fails."""
-    if identities.trust is not None:
-        with opened(settings.state_path.parent) as directory:
-            write_state(Path(f"/proc/self/fd/{directory}", settings.state_path.name), _kept(settings, identities))
+def remember(settings: Settings, identities: Identities) -> bool:
+    """Bring the state file up to date, and return whether it has changed; OSError if that fails."""
+    if identities.trust is None:
+        return False
+    with opened(settings.state_path.parent) as directory:
+        return write_state(Path(f"/proc/self/fd/{directory}", settings.state_path.name), _kept(settings, identities))
 
 
 def _kept(settings: Settings, identities: Identities) -> Identities:

@@ -183,3 +183,26 @@ async def test_a_sidecar_that_ends_during_its_login_still_releases_its_leaves(ri
     await agent.run(settings)
 
     assert [token for _, path, token in rig.ca.asked if "/release" in path] == ["secret"]
+
+
+@pytest.mark.parametrize(("service", "has_state_file"), [("web", False), ("web", True), ("db", True)])
+async def test_an_agent_reports_again_after_another_process_has_used_its_name(rig, tmp_path, service, has_state_file):
+    rig.ca.clock = ManualClock()
+    rig.ca.clock.set_wall(time.time() - rig.ca.clock.now().timestamp())
+    flags = {"state_file": str(tmp_path / "state")} if has_state_file else {}
+    agent, settings = rig.made({"web": files(tmp_path / "web")}, **flags)
+    running = asyncio.create_task(agent.run(settings))
+    await rig.reported(confirmed=True)
+    other, settings = rig.made({service: files(tmp_path / service)}, **flags)
+    assert await other.run_once(settings) == 0
+
+    for _ in range(300):
+        if len(rig.ca.reports) > 2:
+            break
+        await rig.ca.clock.advance(1)
+        await asyncio.sleep(0.01)  # for the threads
+    agent.stop()
+    await running
+
+    first, foreign, again = rig.ca.reports
+    assert (foreign.reporter, again) == (first.reporter, first)
