@@ -89,9 +89,7 @@ class Processes:
 
     def _of_report(self, holder: Holder, leaf: Receipt, report: Reported, *, is_latest: bool) -> Process:
         caller = self._caller(report.holder)
-        listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
-        if listing and listing.listed_at < report.at and listing.run != report.run:  # as after a downgrade of the agent
-            listing = None
+        report, listing = self._with_listing(report, caller)
         served_at = self._served_at(report, caller)
         is_unlisted = bool(listing and served_at < listing.listed_at and report.service not in listing.services)
         # A single run may share its name with an agent that has other services. It is a process of its own.
@@ -115,12 +113,27 @@ class Processes:
             return self._without_grant(process, report)
         return process
 
+    def _with_listing(self, report: Reported, caller: Holder) -> tuple[Reported, Attendance | None]:
+        """Return a report as it counts, and the list of services of its process.
+
+        A run with -once has the name of the agent whose state it uses. Its last report does not end that agent.
+        """
+        listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
+        if listing is None or listing.listed_at >= report.at or listing.run == report.run:
+            return report, listing
+        if report.is_last and report.service in listing.services and self._is_connected(caller, report.reporter):
+            return replace(report, is_last=False), listing
+        return report, None  # as after a downgrade of the agent
+
+    def _is_connected(self, caller: Holder, reporter: str) -> bool:
+        contacts = self.sightings.named.get((caller.at_any_address, reporter))
+        return contacts is not None and contacts.presence is Presence.CONNECTED
+
     def _served_at(self, report: Reported, caller: Holder) -> float:
         """Return when a process has last called for a service. A crash may lose that call, and keep an earlier shutdown or list."""
         ordered_at = self._orders.get((report.service, caller.at_any_address, report.reporter), 0)
         lead = max(0, int(report.at) - report.seen_at)  # after a wrong clock, the records are ahead of the ledger
-        contacts = self.sightings.named.get((caller.at_any_address, report.reporter))
-        if contacts and contacts.presence is Presence.CONNECTED:  # the lead would also outdate its next lists
+        if self._is_connected(caller, report.reporter):  # the lead would also outdate its next lists
             lead = 0
         return max(report.at, ordered_at + lead, self._failures.failed_at(report))
 

@@ -40,7 +40,8 @@ class Reason(StrEnum):
 HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 
 _LOG = "the log of its agent has the error"
-_LOOK = "give the address of the program to `caserver doctor -tls`"
+_CHECK = "set check to a port of the program that asks for client certificates"
+_OPTIONAL = "without such a port, it stays in this list, which blocks nothing"
 _REACH = "check that its agent runs and reaches the servers"
 AWAIT = run("holders -wait", to="wait until it has moved")  # that command knows the end, and names a holder that fails
 
@@ -68,8 +69,8 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.NOT_LOADED: (
         "the program has not loaded its new files",
         outside(
-            "read the log of the program, and correct its configuration or the command exec; or restart the program. "
-            "The log of its agent has the names that check has asked for. "
+            "read the log of its agent, and correct check if that address presents another service; otherwise read the log "
+            "of the program, and correct its configuration or the command exec; or restart the program. "
             "A program that reads roots only at its start needs exec_roots"
         ),
     ),
@@ -149,17 +150,22 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     ),
     Reason.DELIVERED: (
         "it has got the roots, but no check has seen them in the program",
-        outside(f"give it a check, or {_LOOK}"),
+        outside(f"in its agent, {_CHECK}; {_OPTIONAL}"),
     ),
     Reason.WRITTEN: (
         "its files are written, but nothing has reloaded the program",
-        outside(f"restart the program, or {_LOOK}"),
+        outside(f"restart the program; in its agent, set exec to its reload command, and {_CHECK}; {_OPTIONAL}"),
     ),
     Reason.OLDER_AGENT: (
         "its agent does not say whether it has seen the program",
-        outside(f"upgrade the agent, or {_LOOK}"),
+        outside(f"upgrade the agent, and {_CHECK}; {_OPTIONAL}"),
     ),
-    Reason.NO_REPORTS: ("it cannot report which roots it uses", outside(f"to see them, {_LOOK}")),
+    Reason.NO_REPORTS: (
+        "it cannot report which roots it uses",
+        outside(
+            f"let a workload agent keep its files, and {_CHECK}; otherwise it stays in this list until its leaf expires"
+        ),
+    ),
 }
 FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT, Reason.NO_TOKEN}) - PATIENT
 USUAL = frozenset(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from msgspec.structs import replace
+
 from caserver.common.joining_again import end_shared_key
 from caserver.common.text.quoting import first_few, printable
 from caserver.pki.effect_report import Obstacle
@@ -13,7 +15,7 @@ from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind, read_holder
 from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
-from caserver.server.holders.reasons import AWAIT, WORDS, Reason
+from caserver.server.holders.reasons import AWAIT, FAILURES, WORDS, Reason
 from caserver.server.state.stored.login import Host
 from caserver.server.state.views.contacts import is_shared
 
@@ -80,7 +82,7 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     dismissal = run("holders dismiss", printable(finding.holder))
     if read_holder(finding.holder).kind is Kind.HOST and not finding.host_id:
         return _LOST, _JOIN.then(dismissal)
-    problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
+    problem, remedy = _words(finding)
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
@@ -106,6 +108,14 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
                 .given("if the name is mistyped")
                 .otherwise(remedy, remedy.steps[0].condition or "if the service has ended")
             )
+    return problem, remedy
+
+
+def _words(finding: FullFinding) -> tuple[str, Remedy]:
+    problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
+    if finding.reason in _ABSENT and finding.last_failure in FAILURES:  # its next start would fail in the same way
+        failure, repair = _words(replace(finding, reason=finding.last_failure))
+        return f"{problem}; by its last report, {failure}", repair.then(remedy)
     return problem, remedy
 
 

@@ -23,6 +23,8 @@ from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reported import Goal, Note, Reported, note_of
+from caserver.server.state.machine.removals import removals_of
+from caserver.server.state.machine.revocation import course_of
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
@@ -30,8 +32,10 @@ from caserver.server.state.views.links import NewChains
 TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
 MAY_TRUST_WITHDRAWN = "it may still trust a withdrawn root"
 LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"
+MAY_LACK_ROOT = "it may lack the active root, and then refuses new leaves that carry no cross-signed certificate"
 LEAF_REFUSED = "its leaf is under a root that has left the trust bundle"
 LEAF_EXPIRES = "its leaf will expire"
+LEAF_MAY_EXPIRE = "its leaf will expire, unless the program loads a new one"
 
 
 class Risk(Struct, frozen=True, order=True):
@@ -77,13 +81,13 @@ class _Outlook:
         """Yield all that can break at one holder."""
         if holding.reports:
             for report in filter(self._goal.lacking, holding.running):
-                yield from self._of_report(report)
+                yield from self._of_report(report, holding.host_id)
         elif tag_of_id(holding.leaf.root_id) in self._roots:
             yield Risk(holding.leaf.not_after, LEAF_EXPIRES, is_reported=False)
         else:
             yield Risk(self._now, LEAF_REFUSED, is_reported=False)
 
-    def _of_report(self, report: Reported) -> Iterator[Risk]:
+    def _of_report(self, report: Reported, host_id: str) -> Iterator[Risk]:
         goal, now = self._goal, self._now
         if note_of(report) == Note.NO_LEAF:
             return
@@ -92,19 +96,47 @@ class _Outlook:
             return
         # An agent that has just started reports a failed order before it knows the roots of its program.
         is_failing = report.obstacle in FAILURES and now >= report.pending_until
-        if not report.roots and is_failing and self._may_have_withdrawn_leaves:
+        if not report.roots and is_failing and self._may_have_withdrawn_leaves and not self._is_new(host_id):
             yield Risk(now, MAY_TRUST_WITHDRAWN)
             return
         if report.roots and goal.active not in report.roots:
             yield Risk(max(self._reached_until.get(each, now) for each in report.roots), LACKS_ROOT)
+        yield from self._of_leaf(report)
+
+    def _of_leaf(self, report: Reported) -> Iterator[Risk]:
+        now = self._now
         issuer = self._roots.get(report.path[0]) if report.path else None
         if report.path and issuer is None:
             yield Risk(now, LEAF_REFUSED)
         elif issuer is not None and issuer.rotated_out_at is not None and not issuer.active:
             # The report has the expiry of the newest leaf, which the program has not loaded.
             yield Risk(max(now, min(report.not_after, issuer.rotated_out_at + issuer.leaf_ttl_max)), LEAF_EXPIRES)
+        elif report.obstacle_at(now) == Obstacle.NOT_LOADED and not report.roots:
+            yield from self._of_unknown_roots(report)
         elif not report.obstacle_at(now) or not report.roots:  # otherwise it goes on loading new leaves
             yield Risk(report.not_after, LEAF_EXPIRES)
+
+    def _of_unknown_roots(self, report: Reported) -> Iterator[Risk]:
+        """Yield the risk of a checked program. With a path, it shows a recent leaf, so only its roots are wrong."""
+        if not report.path:  # the check may also look at another program
+            yield Risk(report.not_after, LEAF_MAY_EXPIRE)
+        elif former := [at for tag, at in self._reached_until.items() if tag != self._goal.active]:
+            yield Risk(min(former), MAY_LACK_ROOT)
+
+    def _is_new(self, host_id: str) -> bool:
+        """Return whether a host has first joined after the last withdrawal, so that it never got a withdrawn root."""
+        host = self._state.acl.host(host_id) if host_id else None
+        return host is not None and not host.follows and host.create_index > self._withdrawn_by
+
+    @cached_property
+    def _withdrawn_by(self) -> int:
+        """An index that is not before the last withdrawal. Only a revocation stores its end."""
+        state = self._state
+        course, withdrawn = course_of(state), removals_of(state).roots
+        is_last = bool(state.revocation and withdrawn and withdrawn[-1].id in state.revocation.root_ids)
+        if course and is_last and course.ended_index > state.restored_index:
+            return min(course.ended_index, state.roots_index)
+        return state.roots_index
 
     @property
     def _may_have_withdrawn_leaves(self) -> bool:

@@ -107,7 +107,7 @@ async def test_an_agent_that_has_just_started_gets_the_grace_after_a_withdrawal_
     former = site.fleet.state.active_root.id
     read(await put(site.world, f"/v1/connect/ca/distrust?root={former}"))
     read(await put(site.world, f"/v1/connect/ca/withdraw?root={former}"))
-    agent = await site.fleet.agent("web-1")
+    agent = await site.fleet.reporting(await site.fleet.token())  # a new host cannot have the withdrawn root
     starting = {"Obstacle": "NoLeaf", "Roots": [], "Path": []}  # its first check has not ended yet
 
     await agent.report(**starting)

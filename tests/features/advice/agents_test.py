@@ -1,0 +1,104 @@
+"""Findings about workload agents name the real fault, and only risks that exist."""
+
+import pytest
+
+from tests.testkit.api.acl_world import put
+from tests.testkit.api.led_fleet import names
+from tests.testkit.api.revoking import Agent, read
+
+UNKNOWN = {"Roots": [], "Path": []}
+
+
+async def findings(place):
+    return [line for line in (await place.type(["doctor"])).text.splitlines() if "db on host db-1:" in line]
+
+
+@pytest.mark.parametrize("shuts_down", [False, True])
+async def test_the_last_report_of_another_process_does_not_end_a_connected_agent(place, shuts_down):
+    fleet = place.fleet
+    agent = await fleet.checked("db-1", "db")
+    other = Agent(**vars(agent) | {"run": "b" * 16})
+    read(await other.renew())
+    await other.report(is_last=True, shuts_down=shuts_down)
+    await place.clock.advance(60)  # the agent only waits in its query
+    assert ((await fleet.presence())["db-1"], names((await fleet.survey())["Blockers"])) == ("connected", [])
+
+    await fleet.stop(agent)
+
+    assert (await fleet.presence())["db-1"] == ("gone" if shuts_down else "away")
+
+
+async def test_a_single_run_of_another_service_is_away_beside_a_connected_agent(place):
+    agent = await place.fleet.checked("db-1", "db")
+    await place.run("caserver hosts update db-1 -service=db -service=job")
+    job = Agent(**vars(agent) | {"run": "b" * 16, "service": "job"})
+    read(await job.renew())
+    await job.report(is_last=True)
+    await place.clock.advance(60)
+
+    assert [each["Service"] for each in (await place.fleet.survey())["Away"]["Named"]] == ["job"]
+
+
+@pytest.mark.parametrize("rotates", [False, True])
+@pytest.mark.parametrize("is_new", [False, True])
+async def test_only_a_host_from_before_a_withdrawal_may_trust_that_root(place, is_new, rotates):
+    fleet = place.fleet
+    await fleet.checked("thief", "shop")
+    db = None if is_new else await fleet.checked("db-1", "db")
+    await fleet.finish(host="thief")
+    assert await fleet.run_for(120, step=5)
+    db = db or await fleet.checked("db-1", "db")
+    if rotates:
+        read(await put(place.world, "/v1/connect/ca/rotate"))
+
+    await db.report(is_last=True, Obstacle="WriteFailed", **UNKNOWN)
+
+    (line,) = await findings(place)
+    assert ("withdrawn root" in line) != is_new
+
+
+async def test_the_failure_of_a_single_run_stays_named(place):
+    db = await place.fleet.checked("db-1", "db")
+    await db.report(is_last=True, Obstacle="WriteFailed", **UNKNOWN)
+    db.is_running = False
+    await place.wait(200)
+
+    (holder,) = (await place.fleet.survey())["Holders"]
+
+    assert "cannot write the files" in (await findings(place))[0]
+    assert holder["Remedy"].index("free space") < holder["Remedy"].index("run it again")
+
+
+async def test_a_program_that_loads_only_its_leaves_is_not_said_to_lose_them(place):
+    db = await place.fleet.checked("db-1", "db")
+    read(await put(place.world, "/v1/connect/ca/rotate"))
+    await place.wait(10)
+
+    await db.report(Obstacle="NotLoaded", Roots=[])  # a new agent does not know the former roots
+
+    (line,) = await findings(place)
+    assert "it may lack the active root" in line
+
+
+async def test_an_unknown_certificate_at_the_checked_address_leads_to_that_setting(place):
+    db = await place.fleet.checked("db-1", "db")
+
+    await db.report(Obstacle="NotLoaded", **UNKNOWN)
+
+    (holder,) = (await place.fleet.survey())["Holders"]
+    assert holder["Remedy"].index("correct check") < holder["Remedy"].index("restart the program")
+    assert holder["Risk"] == "its leaf will expire, unless the program loads a new one"
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"extra": {"Verified": False}}, {"confirms": False}, {"extra": {"Verified": False}, "configured": None}, None],
+    ids=["delivered", "written", "older agent", "no agent"],
+)
+async def test_the_remedy_of_an_unverified_program_is_a_check(place, settings):
+    await (place.fleet.host("db-1", "db") if settings is None else place.fleet.checked("db-1", "db", **settings))
+
+    (holder,) = (await place.fleet.survey())["Unverified"]["Named"]
+
+    assert "set check to a port of the program that asks for client certificates" in holder["Remedy"]
+    assert "doctor -tls" not in holder["Remedy"]
