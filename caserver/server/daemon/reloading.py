@@ -5,7 +5,7 @@ or key, leaves all settings as they are. Changes that need a restart are logged 
 is replaced without a reload. Other cluster secrets take effect in ``daemon/secret_change.py``.
 
 A failed reload is a fault of this server, because its next start would read the same files. The fault ends with a reload that
-works, or when the files have been corrected.
+works, or when the files pass the checks of a reload.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class _Rejection(NamedTuple):
     """Settings that a reload has refused."""
 
     faults: str  # one in each line
-    config: AgentConfig | None  # None: they are invalid by themselves, so a start would refuse them, too
+    is_invalid: bool = False  # by themselves, so a start would refuse them, too
 
 
 class Reloading:
@@ -120,11 +120,9 @@ class Reloading:
             try:
                 fresh, unopened = await self._sealed.at_reload(self.config)
                 config, found, keyring, endpoints = await self._workers.run(self._checked, fresh, initialized())
-                secrets = None if keyring.key_ids == self._keyring.key_ids else self.secrets
-                if secrets is not None:
-                    secrets.check(keyring)
+                secrets = self._check_secrets(keyring)
             except InvalidConfig as exc:
-                self._rejection = await self._look_at_files(exc.detail)
+                self._rejection = await self._look_at_files(initialized=initialized())
                 _log.error("reload failed, the settings stay as they are", faults=exc.detail.splitlines())
                 raise ReloadFailed(
                     f"the settings stay as they are: {exc.detail}\n"
@@ -152,25 +150,39 @@ class Reloading:
         if self._rejection is None or self.https_fault or others:
             return []
         first, *further = self._rejection.faults.splitlines()
-        effect = "" if self._rejection.config else ", and its next start would fail"
+        effect = ", and its next start would fail" if self._rejection.is_invalid else ""
         reason = f"{self.config.node_name} could not reload its settings{effect}: {first}"
         return [Fault("SettingsRejected", reason + (" (its log has more)" if further else ""))]
 
     async def watch_files(self) -> None:
-        """After a failed reload, notice the correction of the files; until cancelled. It applies nothing."""
+        """After a failed reload, repeat its checks until they pass; until cancelled. It applies nothing."""
+        _, initialized = await shielded(self._started)
         while True:
             await self._clock.sleep(FILES_CHECK)
             async with self._one_at_a_time:
-                if (former := self._rejection) is not None:
-                    found = await self._look_at_files(former.faults)
-                    self._rejection = found if found.config in (None, former.config) else None
+                if self._rejection is not None:
+                    self._rejection = await self._look_at_files(initialized=initialized())
 
-    async def _look_at_files(self, faults: str) -> _Rejection:
-        """Read the settings as a start does. ``faults`` stand if that finds none."""
+    async def _look_at_files(self, *, initialized: bool) -> _Rejection | None:
+        """Return why a reload would fail now. It runs no command of a key service."""
+        fresh = None
         try:
-            return _Rejection(faults, await self._workers.run(self._read))
+            fresh = await self._workers.run(self._read)
+            plain = self._sealed.with_known_secrets(fresh, self.config)
+            _, _, keyring, _ = await self._workers.run(self._checked, plain, initialized)
+            self._check_secrets(keyring)
         except InvalidConfig as exc:
-            return _Rejection(exc.detail, None)
+            return _Rejection(exc.detail, is_invalid=fresh is None)
+        except OSError:  # for example, too many open files, which says nothing about the settings
+            return self._rejection
+        return None
+
+    def _check_secrets(self, keyring: Keyring) -> Secrets | None:
+        """Return the secrets in force if they must change to ``keyring``; InvalidConfig if they cannot now."""
+        if self.secrets is None or keyring.key_ids == self._keyring.key_ids:
+            return None
+        self.secrets.check(keyring)
+        return self.secrets
 
     async def keep_certificate(self) -> None:
         """Renew the certificate of HTTPS, or follow its files, until cancelled. It reads no configuration file."""
@@ -212,7 +224,7 @@ class Reloading:
     def _checked(self, fresh: AgentConfig, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
         """Return the next settings, the effect of the reload, the keys and the endpoints. Reads files: on a thread."""
         current = self.config
-        if initialized:  # then the setting has no effect
+        if initialized:  # `connect.enabled` has no effect then, so a change needs no restart
             fresh = replace(fresh, connect=replace(fresh.connect, enabled=current.connect.enabled))
         changed = [each.name for each in fields(fresh) if getattr(fresh, each.name) != getattr(current, each.name)]
         applied = RELOADABLE.intersection(changed)

@@ -66,6 +66,7 @@ class SealedSecret:
         self._stored, self._read, self._clock, self._threads, self._tell = config, read, clock, threads, tell
         self._node = config.node_name
         self._fault, self._is_plain = "", False
+        self._opened: tuple[Secret, ...] = ()  # by the latest command; empty if that has failed
         self._copied, self._untried = copied, ""
         self._stamps: tuple[object, ...] = ()  # of the original and the copy, when that copy was first seen
         self._rescheduled = asyncio.Event()
@@ -165,6 +166,16 @@ class SealedSecret:
                 self._pending_since = -inf
                 self._rescheduled.set()
 
+    def with_known_secrets(self, fresh: AgentConfig, current: AgentConfig) -> AgentConfig:
+        """Return ``fresh`` with plain secrets, without a command; InvalidConfig if a sealed one has not been opened."""
+        known = {key_id(secret): secret for secret in (*self._opened, *current.cluster_secrets)}
+        secrets = []
+        for line in fresh.cluster_secrets:
+            if is_sealed(line) and key_id(line) not in known:
+                raise InvalidConfig(f"cluster_secret: the sealed key {key_id(line)} is not opened yet")
+            secrets.append(known[key_id(line)] if is_sealed(line) else line)
+        return replace(fresh, cluster_secrets=tuple(secrets))
+
     async def _rescue(self, fresh: AgentConfig, in_use: tuple[Secret, ...]) -> None:
         """Seal the secrets in force with the commands in ``fresh``, if `secret seal` has asked for that."""
         if fresh.sealing is None:
@@ -234,7 +245,7 @@ class SealedSecret:
         lines, sealing, former = config.cluster_secrets, config.sealing, self._stored.sealing
         self._stored = config
         if sealing is None:
-            self._fault, self._untried, self._is_plain = "", "", False
+            self._fault, self._untried, self._is_plain, self._opened = "", "", False, ()
             if former is not None:
                 self._tell("")
             return lines
@@ -242,9 +253,9 @@ class SealedSecret:
         if self._copied:
             await self._compare(*self._copied)
         try:
-            secrets = await self._run(partial(opened, lines, sealing))
+            secrets = self._opened = await self._run(partial(opened, lines, sealing))
         except SealFailed as exc:
-            self._fault = exc.cause
+            self._fault, self._opened = exc.cause, ()
             self._tell(verdict(fingerprint(lines, sealing), str(exc)))
             raise
         lacks_key = in_use and in_use[0] not in secrets

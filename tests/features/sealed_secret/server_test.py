@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from caserver.cli import main
 from caserver.cli.files.secret_files import SecretFile
 from caserver.cli.setup.seal_unit import opening_fault
-from caserver.common.environment import InlineWorkers, SystemClock
+from caserver.common.environment import InlineWorkers
 from caserver.common.net.service_manager import notify
 from caserver.common.text.fields import Secret
 from caserver.common.workers import DetachedWorkers
@@ -60,14 +60,16 @@ class Server:
     @asynccontextmanager
     async def running(self):
         config = await self.start()
-        parts = {"clock": SystemClock(), "workers": InlineWorkers(), "check_connect": repr, "sealed": self.sealed}
+        parts = {"clock": self.clock, "workers": InlineWorkers(), "check_connect": repr, "sealed": self.sealed}
         self.reloading = Reloading(config, read=self.read, keyring=known_keyring(config), **parts)
         self.reloading.start(lambda *_: None, initialized=lambda: True)
         watch = asyncio.ensure_future(self.sealed.watch(lambda: self.reloading.config))
+        files = asyncio.ensure_future(self.reloading.watch_files())
         await settle()
         yield self
-        assert not watch.done()
+        assert (watch.done(), files.done()) == (False, False)
         watch.cancel()
+        files.cancel()
 
     @property
     def codes(self):
@@ -136,6 +138,39 @@ async def test_a_check_reads_the_files_as_the_next_start_would(server, damage):
         await server.clock.advance(INTERVAL)
 
         assert server.codes == ["SecretNotOpened"]
+
+
+async def test_a_secret_that_a_reload_cannot_open_is_one_problem_that_ends_with_its_cause(server, service):
+    async with server.running():
+        server.file.write([PLAIN, keygen()])
+        service.before("open", DOWN)
+        with pytest.raises(ReloadFailed):
+            await server.reloading.reload()
+        assert (server.codes, server.reloading.faults()) == (["SecretNotOpened"], [])
+
+        service.before("open", "")
+        await server.clock.advance(15)
+
+        assert (server.codes, server.reloading.faults()) == ([], [])
+        assert server.reloading.config.cluster_secrets == (Secret(PLAIN),)
+
+
+async def test_the_looks_after_a_failed_reload_run_no_command(server, service):
+    async with server.running():
+        correct = server.settings.read_text()
+        server.settings.write_text(f'{correct}log_levle = "debug"')
+        with pytest.raises(ReloadFailed):
+            await server.reloading.reload()
+        server.file.write([PLAIN, keygen()])
+        server.settings.write_text(correct)
+        before = len(service.calls)
+
+        await server.clock.advance(20)
+        assert "is not opened yet" in server.reloading.faults()[0].reason
+
+        server.file.replace(server.file.lines()[:1])
+        await server.clock.advance(3)
+        assert (server.reloading.faults(), len(service.calls)) == ([], before)
 
 
 async def test_without_the_key_service_a_reload_changes_all_but_the_secrets(server, service):
