@@ -16,7 +16,7 @@ from typing import TypeVar
 import structlog
 
 from caserver.common.awaiting import first
-from caserver.common.backoff import Backoff, RetryTimer
+from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, Workers
 from caserver.common.file_remedies import write_remedy
 from caserver.common.text.times import format_time
@@ -38,7 +38,7 @@ from caserver.server.state.views.decisions import access_sum, decisions
 T = TypeVar("T")
 
 CHECK = 0.5  # seconds between two checks whether a backup is due
-# Seconds between two looks for the last file. The pause grows while each file vanishes, because a program may move them away.
+# Seconds between two looks for the last file. Each loss doubles the pause, because a program may move all files away.
 LOOK = (5.0, 3600.0)
 HANGS_AFTER = (10.0, 120.0)  # seconds; a step may take one interval, within these bounds
 INTERIM_EVERY = 60.0  # seconds between two interim backups, on average
@@ -85,7 +85,7 @@ class BackupSchedule:
         self._sum = ((-1, 0), 0)  # version of the ACLs, and their ``access_sum``
         self._sum_at = float("-inf")  # monotonic; from then on, it may be computed again
         self._number = 0  # of the last file, also if that is lost
-        self._looks = Backoff(*LOOK)
+        self._look_pause = LOOK[0]
         self._look_at = float("-inf")  # monotonic; from then on, the last file is looked for again
         self._fault: Fault | None = None
 
@@ -174,14 +174,24 @@ class BackupSchedule:
 
     async def _is_last_lost(self, directory: Path) -> bool:
         """Whether the file of the last backup is gone or has another size. Between two looks, the answer is no."""
+        regular, interval = self._regular, self._settings.interval
+        may_reset = regular and self._look_pause > LOOK[0] and self._age(*regular) >= interval
+        if regular and may_reset and await self._is_stored(directory, regular[0]):  # it has lasted a whole interval
+            self._look_pause, self._look_at = LOOK[0], float("-inf")
         if self._last is None or self._clock.monotonic() < self._look_at:
             return False
-        if is_stored := await self._on_disk(directory, self._last.is_stored):
-            self._looks.reset()
-        else:
+        if is_lost := await self._is_stored(directory, self._last) is False:
             _log.warning("the last backup was removed or changed", file=str(self._last.path))
-        self._look_at = self._clock.monotonic() + self._looks.next(self._settings.interval)
-        return not is_stored
+            self._look_pause = min(2 * self._look_pause, LOOK[1])
+        self._look_at = self._clock.monotonic() + min(self._look_pause, interval)
+        return is_lost
+
+    async def _is_stored(self, directory: Path, backup: Backup) -> bool | None:
+        """Return None if the disk does not tell. That is no fault until a backup is due."""
+        try:
+            return await self._on_disk(directory, backup.is_stored)
+        except OSError:
+            return None
 
     def _is_interim_due(self) -> bool:
         """Whether the state has a decision that the last backup lacks, and the limits allow to save it."""

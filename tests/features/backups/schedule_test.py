@@ -367,3 +367,48 @@ async def test_a_program_that_moves_each_backup_away_causes_no_flood(tmp_path):
                 moved += 1
 
         assert 2 < moved < 10
+
+
+@pytest.mark.parametrize("keeps_first", [False, True])
+async def test_a_job_that_moves_backups_away_each_minute_causes_ever_fewer(tmp_path, keeps_first):
+    async with started(tmp_path) as rig:
+        await rig.clock.advance(1)
+        kept = set(files(tmp_path).values()) if keeps_first else set()
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, 600))
+        moved = []
+        for minute in range(40):
+            await rig.clock.advance(60)
+            for path in set(files(tmp_path).values()) - kept:
+                path.unlink()
+                moved.append(minute)
+
+        assert 1 <= len([minute for minute in moved if minute >= 25]) <= 3, moved
+
+
+async def test_a_loss_is_noticed_within_seconds_again_after_a_file_has_lasted_an_interval(tmp_path):
+    async with started(tmp_path) as rig:
+        rig.server.backup_schedule.configure(SnapshotSettings(tmp_path, 300))
+        for _ in range(20):
+            await rig.clock.advance(10)
+            for path in files(tmp_path).values():
+                path.unlink()
+        await rig.clock.advance(500)
+
+        for _ in range(2):
+            (lost := newest(tmp_path)).unlink()
+            await rig.clock.advance(11)
+            assert newest(tmp_path).name > lost.name
+
+
+async def test_a_look_that_fails_is_no_problem_until_a_backup_is_due(tmp_path):
+    directory = tmp_path / "backups"
+    async with started(directory) as rig:
+        await rig.clock.advance(1)
+        directory.rename(tmp_path / "aside")
+        directory.symlink_to(directory)  # each access fails, as on a stale mount
+
+        await rig.clock.advance(INTERVAL / 2)
+        assert (rig.problems, rig.age is None) == ({}, False)
+
+        await rig.clock.advance(INTERVAL)
+        assert "its last good one is from" in rig.problems["BackupOverdue"]
