@@ -16,6 +16,8 @@ if TYPE_CHECKING:
     from caserver.common.answers.holders import HolderGroup, Holders, Straggler
     from caserver.common.answers.revocation import RevocationStatus, RevocationWait
 
+_MAY_MOVE = ("Moving", "Partner", "Loading", "NoLeaf", "RestartDue")  # reasons of moving holders, the surest first
+
 
 class Progress(NamedTuple):
     """The facts that a wait for holders needs. A rotation has only the first five."""
@@ -56,7 +58,14 @@ class Progress(NamedTuple):
             return self
         answer = self.answer.copy()
         answer["Unknown"], answer["DueSeconds"] = "", 0
-        return self._replace(answer=answer, awaited=self.moving, named=(), pod_seconds=0)
+        return self._replace(answer=answer, awaited=self.moving, named=self._named_moving(), pod_seconds=0)
+
+    def _named_moving(self) -> list[Straggler]:
+        """Return the named holders that are moving. The answer only counts them, so the latest restarts are left out."""
+        able = [each for each in self.named if each.get("Reason") in _MAY_MOVE and not each.get("AwaySince")]
+        able.sort(key=lambda each: (_MAY_MOVE.index(each["Reason"]), each.get("DueAt") or ""))
+        unnamed = max(0, self.awaited - len(self.named))
+        return able[: max(0, self.moving - unnamed)]
 
     @property
     def is_complete(self) -> bool:

@@ -340,6 +340,18 @@ def test_services_has_one_line_for_each_service(server):
     ]
 
 
+@pytest.mark.parametrize("problems", [[], [FAILING]])
+def test_services_advises_doctor_only_if_a_holder_has_a_problem(server, problems):
+    leaf = {"Service": "web", "Leaves": 1, "RootID": NEW, "ExpiresAt": after(days=1), "HoldersUnknown": False}
+    leaves = [leaf | {"Failing": len(problems)}]
+    server.answers[f"{CA}/leaves"] = {"Matched": 1, "Total": 1, "Truncated": False, "Leaves": leaves}
+    server.answers[f"{CA}/leaves"]["Problems"] = problems
+
+    last = server.run("services")[1].splitlines()[-1]
+
+    assert last.startswith("To see what is wrong and what to do, run: caserver doctor") == bool(problems)
+
+
 @pytest.mark.parametrize("members", [{}, {"Failing": 0, "HoldersUnknown": True}])
 def test_a_service_is_not_ok_if_its_holders_are_unknown(server, members):
     leaf = {"Service": "web", "Leaves": 1, "RootID": NEW, "ExpiresAt": after(days=1), **members}
