@@ -183,6 +183,7 @@ class NodeView(Struct, frozen=True):
     https_ca: HttpsCA
     settings: Callable[[], AgentConfig]  # in force now
     reload: Callable[[], Awaitable[Reloaded]]  # read them again; ReloadFailed
+    serves_ca: Callable[[], bool]  # the cluster has a CA, or this server would create one
     ready: Callable[[], Readiness]
     certificates: Callable[[], Sequence[Expiry]]  # of this server's listeners
     expiries: Callable[[], Sequence[Expiry]]  # all that this server knows
@@ -201,11 +202,6 @@ class NodeView(Struct, frozen=True):
     bodies: BodyCache = field(default_factory=BodyCache)
     replies: SharedReplies = field(default_factory=SharedReplies)
     requests: Counter[tuple[str, str, int]] = field(default_factory=Counter)  # (path, method, status) -> answers
-
-    @property
-    def serves_ca(self) -> bool:
-        """Whether the routes of the CA answer. ``connect.enabled`` counts only until the cluster has a CA."""
-        return self.log.state.cluster_id is not None or self.settings().connect.enabled
 
     @property
     def cluster(self) -> Cluster:

@@ -125,7 +125,7 @@ def assemble(
 ) -> Server:
     """Build a server from the settings in force and the given parts.
 
-    ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; None disables Connect.
+    ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; with None, this server creates no CA.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
     ``https_fault`` why its files are not in force, ``start_faults`` why the next start would fail. ``download`` reaches the
     endpoints of partners.
@@ -373,6 +373,7 @@ def assemble(
     )
     node: NodeView = NodeView(
         log=log,
+        serves_ca=lambda: authority.is_enabled,
         leader=leader,
         leaf_cache=leaf_cache,
         leaf_requests=leaf_requests,

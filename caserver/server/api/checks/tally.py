@@ -70,7 +70,7 @@ class Tally:
         self._counted_at = node.clock.monotonic()
 
     async def _count(self, node: NodeView) -> FindingsCounted:
-        if not node.serves_ca:
+        if not node.serves_ca():
             return FindingsCounted(())
         leader = node.log.leadership.leader
         if leader is not None and leader != node.node_name:

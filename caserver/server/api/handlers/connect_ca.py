@@ -107,7 +107,7 @@ _RETURNED_MAX = 32  # roots in a header
 
 def check_enabled(node: NodeView) -> None:
     """Raise ConnectDisabled if there is no CA, and this server creates none."""
-    if not node.serves_ca:
+    if not node.serves_ca():
         raise ConnectDisabled
 
 

@@ -97,6 +97,7 @@ def view(log: SetLog, *, index: int = 5) -> NodeView:
         https_ca=None,
         settings=None,  # type: ignore[arg-type]
         reload=None,  # type: ignore[arg-type]
+        serves_ca=lambda: True,
         ready=lambda: Readiness(ready=True),
         certificates=tuple,
         expiries=tuple,
