@@ -108,6 +108,11 @@ def outside(instruction: str) -> Remedy:
     return Remedy((Step(StepKind.OUTSIDE, instruction),))
 
 
+def hang_up(servers: str = "that server") -> Remedy:
+    """Return the step that reloads servers by a signal, for cases in which `caserver reload` may be refused."""
+    return outside(f"send {servers} SIGHUP (systemctl reload caserver)")
+
+
 def received(sentence: str, command: str) -> Remedy:
     """Return a remedy that an answer has only as a sentence, with the command in that sentence, if it has one."""
     return Remedy((Step(StepKind.OUTSIDE, sentence, command),))

@@ -19,7 +19,7 @@ from caserver.health.ready_codes import (
     Code,
 )
 from caserver.pki.checks import Check, Severity
-from caserver.remedies import Remedy, outside, run, runbook, wait
+from caserver.remedies import Remedy, hang_up, outside, run, runbook, wait
 
 UPKEEP_CODES = {"CleanupOwed", "IntermediateExpiring"}  # they have a grace only since release 0.6.0
 _REPAIR_KEY_SET = outside("let the servers reach that address, or correct it in the auth method").then(
@@ -64,9 +64,7 @@ CODES = READY_CODES | {
     "SettingsRejected": Code(
         "The last [reload](configuration.md#reload) of a server has failed, and its files are not corrected yet. The server "
         "runs with its former settings, but a restart would read these files.",
-        outside("correct the settings of {server} before it restarts").then(
-            outside("send that server SIGHUP (systemctl reload caserver)")
-        ),
+        outside("correct the settings of {server} before it restarts").then(hang_up()),
         names_server=True,
     ),
     "VaultTokenLimited": Code(

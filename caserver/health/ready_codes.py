@@ -175,11 +175,13 @@ READY_CODES = {
     ),
     "AuditFailed": Code(
         "The server cannot write to the file of its audit trail.",
-        outside("on {server}, repair the cause that the finding names; the server tries again every second"),
+        outside(
+            "on {server}, check the free space, permissions and disk of the audit file; the server tries again every second"
+        ),
     ),
     "BackupOverdue": Code(
         "An [automatic backup](snapshots.md#automatic-backups) is due, but it fails or hangs.",
-        outside("on {server}, repair the cause that the finding names").then(
+        outside("on {server}, check the free space, permissions and disk of snapshot.dir").then(
             wait(BACKUP_RETRY_MAX + 1, until="that server has tried again")
         ),
         alert="BackupOverdue",
@@ -217,7 +219,9 @@ READY_CODES = {
     "HoldersNotStored": Code(
         "This server cannot write its records of holders. If no server has stored them, some holders are unknown "
         "after a restart of all servers.",
-        outside("on {server}, repair the cause that the finding names; the server tries again every 30 s"),
+        outside(
+            "on {server}, check the free space, permissions and disk of data_dir; the server tries again every 30 s"
+        ),
     ),
     "HTTPSFilesRejected": Code(
         "A certificate, key or CA file for HTTPS is missing or unusable. The server keeps using the files that it "

@@ -27,7 +27,7 @@ from caserver.health.faults import Fault
 from caserver.pki.certificates import generated_names, load_certificate, uri_sans
 from caserver.pki.operator_root import cluster_id_of_root, dns_name_faults
 from caserver.pki.spiffe import cluster_id_from, signing_uri
-from caserver.remedies import outside, run
+from caserver.remedies import hang_up, outside, run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.intent import check_index
 from caserver.server.authority.rotation.plan import require_own_path
@@ -184,11 +184,7 @@ def start_fault(error: CaserverError | Corrupt, *, is_new: bool, has_acls: bool)
     if not (is_new and isinstance(error, InvalidConfig | ProviderRefused | ProviderUnavailable)):
         return fault
     # With ACLs, commands need a token, and none exists yet.
-    reload = (
-        outside("send them SIGHUP (systemctl reload caserver)")
-        if has_acls
-        else run("reload", to="apply it on each server")
-    )
+    reload = hang_up("them") if has_acls else run("reload", to="apply it on each server")
     remedy = outside("correct ca_config in the files of all servers").then(reload)
     if isinstance(error, ProviderUnavailable) and fault.remedy:  # the leader tries again by itself
         remedy = fault.remedy.otherwise(remedy, "if a setting is wrong")

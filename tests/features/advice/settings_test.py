@@ -130,7 +130,9 @@ async def test_a_refusal_names_the_setting_and_the_server(place, setting):
     assert all(words in node.log.partition("access denied")[2] for words in (setting, "127.0.0.1"))
 
     hands = corrects(node, setting, http_config=None)
-    await Operator(place, *hands, facts=["by mistake"]).achieve("caserver invite web-1 -service=web -out=web-1.join")
+    await Operator(place, *hands, facts=["should accept this request"]).achieve(
+        "caserver invite web-1 -service=web -out=web-1.join"
+    )
 
 
 @pytest.mark.parametrize("setting", RESTRICTIONS)
@@ -141,7 +143,9 @@ async def test_signing_does_not_pass_while_a_server_refuses_it(place, setting):
         code, text = at(place.terminal, DOCTOR)
         assert (code, "has signed" in text, setting in text) == (0, False, True), text  # it may be deliberate
 
-        await Operator(place, *corrects(node, setting, http_config=None), facts=["by mistake"]).repair(look)
+        await Operator(place, *corrects(node, setting, http_config=None), facts=["should accept this request"]).repair(
+            look
+        )
 
 
 async def test_a_network_that_has_the_caller_is_no_finding(place):
@@ -181,6 +185,35 @@ async def test_a_refused_secret_is_a_problem(place):
     assert at(node, STATUS).code == 1
 
     await Operator(place, *corrects(node, "correct the settings", cluster_secret=secret)).repair()
+
+
+async def test_a_refused_secret_stays_a_problem_when_another_setting_changes(place):
+    node = place.terminal
+    edit(node, cluster_secret=keygen(), log_levle="debug")
+    hang_up(node, "reload failed")
+
+    edit(node, log_levle=None)
+    wait_for("the next look at the files", lambda: "log_levle" not in at(node, STATUS).text or None)
+
+    code, text = at(node, STATUS)
+    assert (code, "put that secret back" in " ".join(text.split())) == (1, True), text
+
+
+async def test_a_secret_that_came_too_early_is_no_problem_once_the_others_hold_it(place):
+    node, new = place.terminal, keygen()
+    secret = json.loads(node.config_file.read_text())["cluster_secret"]
+    edit(node, cluster_secret=[new, secret])
+    hang_up(node, "reload failed")
+    assert "could not reload" in " ".join(at(node, DOCTOR).text.split())
+
+    for other in (each for each in place.cluster if each is not node):
+        edit(other, cluster_secret=[secret, new])
+        hang_up(other)
+
+    wait_for(
+        "the end of the problem", lambda: "could not reload" not in " ".join(at(node, DOCTOR).text.split()) or None
+    )
+    assert "cluster secrets changed" not in node.log
 
 
 async def test_the_command_names_the_server_whose_file_is_wrong(place):

@@ -13,7 +13,7 @@ from functools import lru_cache
 from msgspec import Struct
 
 from caserver.errors import Misdirected, PermissionDenied
-from caserver.remedies import Remedy, outside
+from caserver.remedies import Remedy, hang_up, outside
 
 _SAFE_METHODS = {"GET", "HEAD", "OPTIONS"}
 _OWN_SITES = {"same-origin", "none"}  # values of Sec-Fetch-Site; none: typed by the user
@@ -79,9 +79,7 @@ class Restricted(Struct, frozen=True):
     def remedy(self, server: str) -> Remedy:
         """Return how to allow the request. It needs a signal, because the setting may refuse `caserver reload`, too."""
         change = outside(f"{self.change} {self.setting} in the settings of {server}")
-        return change.then(outside("send that server SIGHUP (systemctl reload caserver)")).given(
-            "if it refuses this by mistake"
-        )
+        return change.then(hang_up()).given(f"if {server} should accept this request")
 
     def error(self, server: str) -> PermissionDenied:
         """Return the error for the caller."""
