@@ -84,7 +84,8 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
     return (
         "name the CA that signed the server's certificate with -ca-file or CASERVER_CACERT; "
-        "with tls.auto, `caserver cluster https-ca` on a server prints it"
+        "with tls.auto, `caserver cluster https-ca` on a server prints it; "
+        "if you have named that CA, check that the port is that of the HTTPS API (ports.https), not one between the servers"
     )
 
 
