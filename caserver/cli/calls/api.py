@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from errno import ENOENT
 from pathlib import Path
 from typing import BinaryIO, TypeVar
 
@@ -228,7 +229,8 @@ def _read_token(file: str) -> Secret | None:
         token = read_text(checked_path(file, any_form=True), may_be_empty=True).strip()
     except Unreadable as exc:
         action = Action("load token file {file}", file=exc.filename)
-        raise UsageError(f"{action}: {exc.strerror}; {exc.remedy}") from exc
+        lost = "\nIf you have no other token, see: caserver help lost-token" if exc.errno == ENOENT else ""
+        raise UsageError(f"{action}: {exc.strerror}; {exc.remedy}{lost}") from exc
     if not token:  # no error, as in Consul
         complain(f"The token file {file} is empty, so no token is sent")
     return Secret(token) if token else None

@@ -129,6 +129,14 @@ def test_an_unreadable_token_file_is_a_usage_error(tmp_path: Path) -> None:
         API(parse([f"-token-file={tmp_path / 'none'}"], FLAGS), {})
 
 
+@pytest.mark.parametrize(("name", "is_lost"), [("none", True), ("", False)])
+def test_a_missing_token_file_names_the_runbook(tmp_path, name, is_lost):
+    with pytest.raises(UsageError) as refusal:
+        API(parse([f"-token-file={tmp_path / name}"], FLAGS), {})
+
+    assert str(refusal.value).endswith("caserver help lost-token") == is_lost
+
+
 def test_a_flag_overrides_our_variable_which_overrides_consuls() -> None:
     with pytest.raises(ClientError, match='"ftp://consul"'):
         API(parse([], FLAGS), {"CONSUL_HTTP_ADDR": "ftp://consul"})
