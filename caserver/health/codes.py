@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from math import inf
 
+from caserver.health.quorum import SAVE_STATE
 from caserver.health.ready_codes import (
     GRACE,
     NEW_VAULT_TOKEN,
@@ -123,8 +124,9 @@ CODES = READY_CODES | {
         alert="ServerBehind",
     ),
     "DataLost": Code(
-        "Files in the data directory of a running server were deleted, moved or replaced. It works only from its memory.",
-        outside("stop no server yet").then(run("status", to="see the repair for this cluster")),
+        "Files in the data directory of a running server were deleted, moved or replaced. It works only from its memory, "
+        "and ends when it next compacts its log.",
+        SAVE_STATE.then(run("status", to="see the repair for this cluster")),
         names_server=True,
     ),
     "ChainsRejected": Code(

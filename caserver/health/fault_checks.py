@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Facts
 from caserver.health.faults import Fault
-from caserver.health.quorum import replace_data
+from caserver.health.quorum import SAVE_STATE, replace_data
 from caserver.pki.checks import Check
 from caserver.remedies import Remedy, outside, run
 
@@ -25,8 +25,10 @@ def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
 
 
 def _replace_data(server: str, facts: Facts) -> Remedy:
-    if facts.silent or not facts.is_led:  # it is unknown whether the other servers have their data
+    if not facts.is_led:  # a backup needs the leader
         return outside("stop no server, and repair the other problems first")
+    if facts.silent:  # it is unknown whether those servers have their data
+        return SAVE_STATE.then(outside("repair the other problems"))
     lost = sum(any(fault.code == DATA_LOST for fault in each.faults) for each in facts.conditions)
     down = [each["Name"] for each in facts.servers if not each["Healthy"]]
     return replace_data(server, servers=len(facts.servers), lost=lost, down=[name for name in down if name != server])

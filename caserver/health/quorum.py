@@ -9,6 +9,8 @@ from caserver.health.faults import Fault
 from caserver.remedies import Remedy, outside, run, runbook
 
 _RECOVERY = runbook("lost-majority", to="recover the cluster")
+# For a server that has the state only in its memory.
+SAVE_STATE = outside("stop no server").then(run("backup", to="save the state at once"))
 
 
 class Member(NamedTuple):
@@ -71,10 +73,9 @@ def replace_data(server: str, *, servers: int, lost: int, down: Sequence[str]) -
         stop = outside(f"stop {server} and move the remaining files out of its data_dir")
         repair = (_start(down).then(stop) if down else stop).then(runbook("lost-server"))
     else:
-        backup = outside("stop no server").then(run("backup", to="save the state from memory"))
-        repair = backup.then(runbook("restore", to="start a new cluster from that backup"))
-    undo = outside("undo that").given("if the directory was moved or unmounted, or got another owner or mode")
-    return undo.otherwise(repair, "if the files were deleted or replaced")
+        repair = SAVE_STATE.then(runbook("restore", to="start a new cluster from that backup"))
+    undo = outside("give the directory its former path, mount, owner and mode").given("if the files still exist")
+    return undo.otherwise(repair, "if they were deleted or replaced")
 
 
 def _for_good(names: Sequence[str]) -> str:

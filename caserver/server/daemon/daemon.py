@@ -25,6 +25,7 @@ from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, rais
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
+from caserver.remedies import runbook
 from caserver.server.api.serving.server import ApiServer
 from caserver.server.ca_settings.configuration import CAConfiguration, parse_initial
 from caserver.server.config.agent_config import AgentConfig
@@ -145,7 +146,10 @@ class _Agent:
                 await first(*ends, shielded(log.fatal), shielded(self._supervisor.failed))
             except Exception as exc:  # noqa: BLE001 - any failure of the log or of background work ends the agent
                 self._failed = True
-                _log.error("the agent stops, it cannot continue", reason=explain(exc, self._first_config.ports))
+                reason = explain(exc, self._first_config.ports)
+                if log.lost_files:
+                    reason += f"; data_dir has lost {', '.join(log.lost_files)}; {runbook('recovery')}"
+                _log.error("the agent stops, it cannot continue", reason=reason)
                 return EXIT_REFUSED if isinstance(exc, Contradicted) else EXIT_FAILED
             notify(os.environ, "STOPPING=1")
             if log.leadership.is_removed:

@@ -153,8 +153,8 @@ class Health:
                 Fault("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs")
             )
         if files := ", ".join(self._raft.lost_files):
-            reason = f"{leadership.node} could not start again, because files in its data_dir are missing or changed"
-            found.append(Fault("DataLost", f"{reason}: {files}"))
+            reason = f"{leadership.node} can end at any time and cannot restart, because it has lost files in data_dir"
+            found.append(Fault("DataLost", f"{reason}: {files}", usual_remedy("DataLost")))
         if missing := keys_in_state(self._log.state).difference(self._keys.key_ids):
             keys = ", ".join(sorted(missing))
             found.append(

@@ -23,7 +23,7 @@ from caserver.common.environment import Clock, Entropy, InlineWorkers, release
 from caserver.common.net.listening import CannotListen
 from caserver.common.workers import ThreadWorkers
 from caserver.errors import Corrupt, NotLeader, Unavailable
-from caserver.remedies import outside, run
+from caserver.health.codes import usual_remedy
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import FIRST_FRAMES, Membership
 from caserver.server.keys.raft_keys import RaftKeys
@@ -489,7 +489,7 @@ class RaftThread(Generic[Command, State, Result]):
                 "files of the data directory are missing or changed",
                 data_dir=str(self._settings.data_dir),
                 files=", ".join(files),
-                remedy=str(outside("stop no server yet").then(run("status", to="see the repair for this cluster"))),
+                remedy=str(usual_remedy("DataLost")),
             )
 
     async def _until_quit(self, log: ReplicatedLog[Command, State, Result]) -> None:

@@ -165,7 +165,7 @@ def test_each_server_whose_data_is_deleted_is_named(place):
         place.cluster.wait_for_log("files of the data directory are missing or changed", node)
         printed = typed(["doctor"], {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT})
         assert printed.code
-        assert re.search(rf"{node.name} could not start again[^:]*: {files}", " ".join(printed.text.split()))
+        assert re.search(rf"{node.name} can end at any time[^:]*: {files}", " ".join(printed.text.split()))
 
 
 async def test_a_data_directory_that_was_moved_goes_back(place):
@@ -173,7 +173,10 @@ async def test_a_data_directory_that_was_moved_goes_back(place):
     moved = leader.data_dir.rename(leader.data_dir.with_name("moved"))
     place.cluster.wait_for_log("files of the data directory are missing or changed", leader)
 
-    await Operator(place, Hand("undo", partial(moved.rename, leader.data_dir)), facts=["was moved"]).repair()
+    # The records of holders may have met the gap, too.
+    back = Hand("former path|put data_dir back", lambda: moved.exists() and moved.rename(leader.data_dir))
+
+    await Operator(place, back, facts=["still exist"]).repair()
 
     place.restart(leader)
     place.cluster.wait_ready()
@@ -205,3 +208,15 @@ async def test_without_a_majority_of_data_directories_the_state_is_saved_first(p
     (backup,) = tmp_path.glob("*.snap")
     assert not typed(["backup", "inspect", str(backup)], {}).code
     assert operator.runbook == "restore"
+
+
+def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path):
+    _, node = others(place)
+    shutil.rmtree(node.data_dir)
+    place.cluster.wait_for_log("files of the data directory are missing or changed", node)
+    environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+
+    for command in ("backup", "restore"):  # each server compacts its log after a restore
+        assert not typed([command, str(tmp_path / "saved.snap")], environ).code
+
+    place.cluster.wait_for_log("data_dir has lost node.json, raft.log; follow: caserver help recovery", node)

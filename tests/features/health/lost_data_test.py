@@ -35,3 +35,4 @@ async def test_a_server_without_its_files_keeps_running_while_the_others_are_unk
         (remedy,) = await remedies_for_lost_data(site, "n2")
 
     assert remedy.startswith("stop no server")
+    assert ("caserver backup" in remedy) == (silent != "n1")

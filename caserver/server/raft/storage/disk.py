@@ -139,10 +139,12 @@ class PosixDisk:
     def _is_lost(self, name: str) -> bool:
         try:
             found = (self._directory / name).stat()
-        except OSError:
+            self._seen.add(name)
+            return name in self._appending and not self._appending[name].is_file(found)
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
             return name in self._seen
-        self._seen.add(name)
-        return name in self._appending and not self._appending[name].is_file(found)
+        except OSError:  # a failing disk or mount proves no loss, and the next write reports it
+            return False
 
     def lock(self) -> None:
         """Lock the directory until ``close``; BlockingIOError if another process holds it."""

@@ -184,6 +184,11 @@ class TestLostFiles:
         shutil.copytree((tmp_path / "data").rename(tmp_path / "moved"), tmp_path / "data")
         assert disk.lost(self.NAMES) == ("log",)
 
+    def test_a_look_that_fails_otherwise_proves_no_loss(self, disk, tmp_path):
+        (tmp_path / "data").rename(tmp_path / "moved")
+        (tmp_path / "data").symlink_to("data")
+        assert disk.lost(self.NAMES) == ()
+
     def test_a_log_that_was_emptied_is_lost(self, disk, tmp_path):
         (tmp_path / "data/log").write_bytes(b"")
         disk.append("log", b"next")
