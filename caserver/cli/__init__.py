@@ -3,6 +3,7 @@
 ``caserver.commands`` names the module of each command. Imports go down this list.
 
 * ``dispatch``: finds the command, chooses the printer of its spelling, and sets the exit code; begin there.
+  ``ending``: ends the process safely while a thread still runs.
 * ``released/``: the frozen output of the long spellings, such as ``connect ca rotate``.
 * ``secret/``: changes, seals and imports the cluster secret. ``setup/``: ``init``, ``install`` and ``uninstall``.
 * ``storage/``: ``backup``, ``restore``, ``recover``, ``migrate`` and ``audit verify``.
@@ -34,10 +35,17 @@ if sys.argv[1:2] in (["server"], ["agent"], ["workload"]):
 
 def main(arguments: Sequence[str] | None = None, environ: Mapping[str, str] | None = None) -> int:
     """Run one command; ``arguments`` without the program's name."""
-    if arguments is None:  # the process is ours
-        from caserver.cli.frame.garbage import collect_rarely  # noqa: PLC0415 - reloads are held before any other module loads
+    if arguments is not None:
+        return _run(arguments, environ)
+    # The process is ours. Reloads are held before any other module loads.
+    from caserver.cli.ending import run_as_process  # noqa: PLC0415
+    from caserver.cli.frame.garbage import collect_rarely  # noqa: PLC0415
 
-        collect_rarely()
-    from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after that
+    collect_rarely()
+    return run_as_process(lambda: _run(sys.argv[1:], environ))
 
-    return run(list(sys.argv[1:] if arguments is None else arguments), os.environ if environ is None else environ)
+
+def _run(arguments: Sequence[str], environ: Mapping[str, str] | None) -> int:
+    from caserver.cli.dispatch import run  # noqa: PLC0415 - loads faster after ``collect_rarely``
+
+    return run(list(arguments), os.environ if environ is None else environ)

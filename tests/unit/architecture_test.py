@@ -43,6 +43,7 @@ WINGS = {
 ROOMS = {
     "cli": (
         "dispatch",
+        "ending",
         "released",
         "secret",
         "setup",
