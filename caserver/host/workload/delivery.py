@@ -224,9 +224,9 @@ class Delivery:
         if error := await self._password_error(workload):  # at once, not only when there is a leaf
             return await self._failed(workload, identities, error)
         other, is_occupied = await self._workers.run(other_service, workload) if directory else ("", False)
-        if is_occupied:
+        occupancy = self._occupancies.get((workload.service, directory)) or Occupancy()
+        if error := occupancy.refusal(workload, other, is_occupied=is_occupied):
             self._refused.add(workload.service)
-            error = f"a running agent keeps the files of {other} in this directory; {OWN_DIRECTORY}"
             return await self._failed(workload, identities, error)
         if directory is not None and leaf is None and identities.trust is not None:
             found = await self._workers.run(read_files, workload)

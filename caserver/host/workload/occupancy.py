@@ -22,6 +22,7 @@ from caserver.host.workload.ownership import CERT
 from caserver.host.workload.settings import Workload
 from caserver.pki.certificates import uri_sans
 from caserver.pki.spiffe import parse_service_uri
+from caserver.remedies import outside
 
 _FLOCK = struct.Struct("hhqqi4x")  # struct flock: type, whence, start, length, process
 OWN_DIRECTORY = "give each service its own directory, with -out or the setting directory"
@@ -33,6 +34,20 @@ class Occupancy:
     def __init__(self) -> None:
         self._descriptors: list[int] = []  # the newest one last; ``pop`` hands each to only one thread
         self._has_ended = False
+        self._refused: Workload | None = None  # a reload makes a new object, also for equal settings
+
+    def refusal(self, workload: Workload, other: str, *, is_occupied: bool) -> str:
+        """Return why the service must not replace the files of an ``other`` one, or an empty text.
+
+        A refusal lasts until a reload, or until those files are gone: the other agent may only be restarting.
+        """
+        self._refused = workload if is_occupied or (other and self._refused is workload) else None
+        if self._refused is None:
+            return ""
+        if is_occupied:
+            return f"a running agent keeps the files of {other} in this directory; {OWN_DIRECTORY}"
+        remedy = outside(OWN_DIRECTORY).otherwise(outside("reload this agent"), f"only if {other} has ended for good")
+        return f"a stopped agent has kept the files of {other} in this directory; {remedy}"
 
     def renew(self, workload: Workload) -> None:
         """Lock the directory that has the path now, and create it if necessary. It may have been replaced."""

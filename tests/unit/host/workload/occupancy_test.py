@@ -14,7 +14,8 @@ from tests.testkit.doubles.identities import Host
 from tests.testkit.host.delivery import delivering, web
 
 
-async def test_the_second_service_waits_until_the_agent_of_the_first_has_ended(tmp_path):
+@pytest.mark.parametrize("way", ["reload", "deletion"])
+async def test_the_second_service_stays_refused_after_the_agent_of_the_first_has_ended(tmp_path, way):
     host, first = Host("web", "db"), web(tmp_path)
     second = replace(first, service="db")
     async with AsyncExitStack() as agent:
@@ -27,6 +28,14 @@ async def test_the_second_service_waits_until_the_agent_of_the_first_has_ended(t
 
             await agent.aclose()
             await rig.clock.advance(10)
+            assert (bool(read_files(first)), rig.ran) == (True, [])
+            assert "if web has ended for good, reload this agent" in rig.delivery.held(second).error
+
+            if way == "reload":
+                rig.delivery.workloads = [replace(second)]
+            else:
+                shutil.rmtree(first.directory)
+            await rig.clock.advance(5)
 
             assert rig.delivery.is_ready(second)
 
