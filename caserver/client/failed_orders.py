@@ -12,8 +12,15 @@ from caserver.client.refusals import is_unknown_token
 BUSY_FOR = 60.0  # seconds for which a busy server may put orders off, before the service counts as failing
 
 
+class Cause(NamedTuple):
+    """Why an order has brought no leaf."""
+
+    status: int = 0  # 0 if the servers have not refused the order
+    is_of_service: bool = False  # otherwise the whole order has failed, as by a login or by a setting of the server
+
+
 class _Failure(NamedTuple):
-    status: int  # 0 if the servers have not refused the order
+    cause: Cause
     since: float  # of the first failure in a row
 
 
@@ -23,10 +30,10 @@ class FailedOrders:
     def __init__(self) -> None:
         self._failures: dict[str, _Failure] = {}
 
-    def add(self, service: str, status: int, now: float) -> None:
+    def add(self, service: str, cause: Cause, now: float) -> None:
         """Note a failed order."""
         known = self._failures.get(service)
-        self._failures[service] = _Failure(status, known.since if known else now)
+        self._failures[service] = _Failure(cause, known.since if known else now)
 
     def remove(self, services: Iterable[str]) -> None:
         """Note that these services have got their leaves."""
@@ -35,12 +42,12 @@ class FailedOrders:
 
     @property
     def forbidden(self) -> Collection[str]:
-        """The services for which the caller lacks the permission."""
-        return {service for service, failure in self._failures.items() if failure.status == HTTPStatus.FORBIDDEN}
+        """The services whose order was refused with 403."""
+        return {service for service, failure in self._failures.items() if failure.cause.status == HTTPStatus.FORBIDDEN}
 
     def advice(self, service: str) -> str:
-        """Return words to append to the problem of a service in the log."""
-        is_forbidden = service in self.forbidden
+        """Return words to append to the problem of a service in the log. The refusal of a whole order has its own cause."""
+        is_forbidden = service in self.forbidden and self._failures[service].cause.is_of_service
         return "; if the name is mistyped, correct it; otherwise run: caserver doctor" if is_forbidden else ""
 
     def put_off(self, now: float) -> Collection[str]:
@@ -51,10 +58,10 @@ class FailedOrders:
         return {
             service
             for service, failure in self._failures.items()
-            if failure.status == HTTPStatus.TOO_MANY_REQUESTS and now < failure.since + BUSY_FOR
+            if failure.cause.status == HTTPStatus.TOO_MANY_REQUESTS and now < failure.since + BUSY_FOR
         }
 
 
-def status_of(error: ClientError) -> int:
-    """Return the status for ``add`` if a whole order has failed. An unknown token says nothing about permissions."""
-    return error.status if isinstance(error, UnexpectedResponse) and not is_unknown_token(error) else 0
+def cause_of(error: ClientError) -> Cause:
+    """Return the cause for ``add`` if a whole order has failed. An unknown token says nothing about permissions."""
+    return Cause(error.status if isinstance(error, UnexpectedResponse) and not is_unknown_token(error) else 0)

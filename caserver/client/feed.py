@@ -19,7 +19,7 @@ from msgspec import field
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
-from caserver.client.failed_orders import FailedOrders, status_of
+from caserver.client.failed_orders import Cause, FailedOrders, cause_of
 from caserver.client.grants import Grant, fetch_grants
 from caserver.client.leaf import Identities, Leaf, read_leaf
 from caserver.client.list_results import ListResult
@@ -422,7 +422,7 @@ class Feed:
     def _order(self, roots: RootsAnswer, services: Sequence[str]) -> bool:
         """Order new leaves; return whether any has arrived."""
         if foreign := self._foreign(roots, services):
-            self._failed(foreign, is_outage=False, statuses={})
+            self._failed(foreign, is_outage=False, causes={})
             services = [each for each in services if each not in foreign]
             if not services:
                 return False
@@ -442,9 +442,7 @@ class Feed:
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
             problems = dict.fromkeys(services, str(exc))
-            self._failed(
-                problems, retry_after, is_outage=is_outage(exc), statuses=dict.fromkeys(services, status_of(exc))
-            )
+            self._failed(problems, retry_after, is_outage=is_outage(exc), causes=dict.fromkeys(services, cause_of(exc)))
             return False
         self._note({_TOKEN: ""})
         # While leaves arrive, the others only wait for their turn. A backoff for each would leave the limit unused.
@@ -466,14 +464,14 @@ class Feed:
     def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
-        statuses = dict[str, int]()
+        causes = dict[str, Cause]()
         for (service, key), result in zip(private_keys.items(), results, strict=True):
             try:
                 new[service] = _checked(result, key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
                 self._servers.note_refusal(result.refusal)
-                statuses[service] = result.status
+                causes[service] = Cause(result.status, is_of_service=True)
         self._catch_up_on_partners(new)
         with self._changed:
             # After a rotation, a leaf may arrive before its root.
@@ -482,7 +480,7 @@ class Feed:
             problems |= {each: "the leaf leads to no root of the trust bundle" for each in new if each not in accepted}
             has_outage = any(result.status >= HTTPStatus.INTERNAL_SERVER_ERROR for result in results)
             self._failed_orders.remove(accepted)
-            self._failed(problems, is_outage=has_outage, statuses=statuses)
+            self._failed(problems, is_outage=has_outage, causes=causes)
             self._note(dict.fromkeys(accepted, ""))
             if accepted:
                 _log_lost_names(self.identities.leaves, accepted)
@@ -499,11 +497,11 @@ class Feed:
         retry_after: float | None = None,
         *,
         is_outage: bool,
-        statuses: Mapping[str, int],
+        causes: Mapping[str, Cause],
     ) -> None:
         with self._changed:
             for service in problems:
-                self._failed_orders.add(service, statuses.get(service, 0), self._clock.monotonic())
+                self._failed_orders.add(service, causes.get(service, Cause()), self._clock.monotonic())
             self._advance(Failed({each: self._entropy.uniform(0.0, 1.0) for each in problems}, retry_after, is_outage))
             self._note(problems)
 

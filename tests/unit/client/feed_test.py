@@ -126,6 +126,15 @@ def test_one_line_of_the_log_names_all_services_with_a_problem(ca: FakeCA, caplo
     assert caplog.messages == [f"cannot get certificates for a, b: Permission denied: a; {advice}"]
 
 
+@pytest.mark.parametrize("text", ["Access is restricted\nby a setting", "Permission denied: the login was refused"])
+def test_the_refusal_of_a_whole_order_does_not_blame_the_name(ca: FakeCA, caplog, text: str) -> None:
+    ca.refusals[SIGN] = Refusal(403, text)
+    with feeding(ca, "web"):
+        wait_for("the warning", lambda: caplog.messages or None)
+
+    assert caplog.messages == [f"cannot get certificates for web: Unexpected response code: 403 ({text})"]
+
+
 def test_a_denied_service_does_not_keep_others_from_their_leaves(ca: FakeCA) -> None:
     ca.denied["old"] = "Permission denied: old is denied"
     with feeding(ca, "old", "web") as feed:
