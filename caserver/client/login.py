@@ -106,10 +106,10 @@ class HostLogin:
         *,
         clock: Clock | None = None,
         entropy: Entropy | None = None,
-        way_back: Callable[[], str] | None = None,
+        rejoin_remedy: Callable[[], str] | None = None,
     ) -> None:
-        """The join token may be removed after the host has joined. ``way_back`` returns the remedy for a useless key."""
-        self._way_back = way_back
+        """The join token may be removed after the host has joined. ``rejoin_remedy`` returns the remedy for a useless key."""
+        self._rejoin_remedy = rejoin_remedy
         self._token_file, self._key_file = join_token_file, key_file
         self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
         self._spent = ""  # a join token that is not tried again while the key works
@@ -148,8 +148,8 @@ class HostLogin:
             raise
 
     def _how_to_return(self) -> str:
-        if self._way_back:
-            return self._way_back()
+        if self._rejoin_remedy:
+            return self._rejoin_remedy()
         if self._token_file:
             return f"put a new join token of `caserver invite` into {self._token_file}"
         return "save a new join string of `caserver invite` in a file, and start the agent with -join-file"

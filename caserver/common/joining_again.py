@@ -18,15 +18,31 @@ def _installation(file: str, service: str) -> str:
     return shlex.join(["caserver", "install", f"-join-file={file}", f"-service={service}"])
 
 
-def join_again(services: Sequence[str], join_file: Path | None) -> Remedy:
-    """Return how the machine of an agent joins again. ``join_file`` is the setting of that agent."""
+def flags_of_names(dns_names: Sequence[str], addresses: Sequence[str]) -> list[str]:
+    """Return the flags of ``caserver invite`` for the names of a former host. That host or its leaves may still have them."""
+    names = [*(f"-dns={each}" for each in dns_names), *(f"-ip={each}" for each in addresses)]
+    return [*names, "-shared"] if names else []
+
+
+def join_again(services: Sequence[str], join_file: Path | None, keyless_host: str | None = None) -> Remedy:
+    """Return how the machine of an agent joins again. ``join_file`` is the setting of that agent.
+
+    ``keyless_host`` is the ID of its host, if the key is lost. Only the servers know the names of that host, so the
+    deletion prints the invitation.
+    """
     file = f"{services[0]}.join".lstrip("-")
-    step = (
-        f"copy that file to {join_file} on this host, and restart the agent"
+    use = outside(
+        f"copy the join file to {join_file} on this host, and restart the agent"
         if join_file
-        else f"copy that file to this host, and give it to `{_installation(file, services[0])}`, or to -join-file of the agent"
+        else f"copy the join file to this host as {file}, and give it to `{_installation(file, services[0])}`, "
+        "or to -join-file of the agent"
     )
-    return invitation(services, f"-out={file}").then(outside(step))
+    if not keyless_host:
+        return invitation(services, f"-out={file}", to="invite it (add its former -host-name, -dns and -ip)").then(use)
+    deletion = run("hosts delete -rejoin", f"-id={keyless_host}").given("if this machine is not a clone")
+    remedy = deletion.then(outside("run the `caserver invite` command that the deletion prints")).then(use)
+    new_host = outside("create the join file with `caserver invite` instead")
+    return remedy.otherwise(new_host, "if it is a clone or its host is already deleted")
 
 
 def end_shared_key(
@@ -37,14 +53,16 @@ def end_shared_key(
     The deletion comes last, so that no machine is without a key. The names are as in ``caserver invite``.
     """
     if has_jwt:
-        remedy = run("hosts delete -rejoin", host, to="end the copied key and let each machine join with its own JWT")
+        remedy = run(
+            "hosts delete -rejoin", host, to="invalidate the shared key and let each machine join with its own JWT"
+        )
     else:
-        file, names = f"{host}.join", [*(f"-dns={each}" for each in dns_names), *(f"-ip={each}" for each in addresses)]
-        flags = f"-host-name={host[:50]}-new", *names, *(["-shared"] if names else []), f"-out={file}"
+        file = f"{host}.join"
+        flags = f"-host-name={host[:50]}-new", *flags_of_names(dns_names, addresses), f"-out={file}"
         joins = (
             f"on the original machine, give that file to `{_installation(file, services[0])}` or to -join-file of its agent, "
-            f"and join each copy that is still {host} under a name of its own"
+            "and invite each remaining clone as a separate host"
         )
         remedy = invitation(services, *flags, to=f"replace the key of {host}").then(outside(joins))
-        remedy = remedy.then(run("hosts delete", host, to="end the copied key"))
+        remedy = remedy.then(run("hosts delete", host, to="invalidate the shared key"))
     return remedy.otherwise(runbook("stolen-host"), "if the key was stolen")

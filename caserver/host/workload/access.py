@@ -104,7 +104,7 @@ def credentials_of(
     call: Callable[..., Answer],
     runtime: Runtime = SYSTEM,
     on_join: Callable[[Answer], object] = lambda _: None,
-    way_back: Callable[[], str] | None = None,
+    rejoin_remedy: Callable[[], str] | None = None,
 ) -> Credentials:
     """Return the source of the token; ``call`` sends a login. The other functions are as for the logins of hosts."""
     given = access.credentials
@@ -117,7 +117,7 @@ def credentials_of(
 
     clock, entropy = runtime.clock, runtime.entropy
     if isinstance(given, JoinedHost):
-        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy, way_back=way_back)
+        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy, rejoin_remedy=rejoin_remedy)
         if given.jwts and access.auth_method:
             from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - as above
 

@@ -17,7 +17,6 @@ from caserver.common.environment import Workers
 from caserver.common.joining_again import join_again
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost
 from caserver.host.workload.settings import Settings
-from caserver.remedies import run
 
 JOIN_WITHIN = 60.0  # seconds for which a new host waits for its servers
 _JOIN_PAUSE, _MACHINE_JOIN_PAUSE = 2.0, 4.0
@@ -85,19 +84,19 @@ def joined(settings: Settings, runtime: Runtime) -> Settings:
     return replace(settings, access=joined_access(access, host.state_dir))
 
 
-def way_back(settings: Settings) -> str:
+def rejoin_remedy(settings: Settings) -> str:
     """Return how a joined host gets a new key, if its key is lost or refused."""
-    from caserver.host.workload.joining import host_id  # noqa: PLC0415 - as in ``joined``
+    from caserver.client.host_keys import read_key  # noqa: PLC0415 - as in ``joined``
+    from caserver.host.workload.joining import host_id  # noqa: PLC0415
 
     host = settings.access.credentials
     services = [each.service for each in settings.workloads]
     if not isinstance(host, JoinedHost):
         return str(join_again(services, None))
-    remedy = join_again(services, host.join_file)
+    keyless_host = None
     with suppress(ClientError):
-        if not os.path.exists(host.state_dir / KEY_FILE) and (former := host_id(host.state_dir)):  # noqa: PTH110 - never raises
-            remedy = remedy.then(run("hosts delete -rejoin", f"-id={former}", to="end the lost key"))
-    return str(remedy)
+        keyless_host = None if read_key(host.state_dir / KEY_FILE) else host_id(host.state_dir)
+    return str(join_again(services, host.join_file, keyless_host))
 
 
 def explained(exc: Exception) -> str:

@@ -50,6 +50,10 @@ _JOINED = "joined.json"
 _HOST = "X-Caserver-Host"
 
 
+class SpentString(ClientError):
+    """A join string is used, deleted or expired."""
+
+
 class _Joined(Struct, frozen=True):
     servers: tuple[str, ...]
     authorities: tuple[str, ...]  # PEM; none if the servers have certificates of the operator
@@ -91,7 +95,21 @@ def join(join_file: Path, state_dir: Path, wanted: Settings, runtime: Runtime = 
     The string must cover all services in ``wanted``, whose servers replace those in the string. A host that has joined before
     stays with its trust domain, unless ``wanted`` names the new one. ClientError if the join fails; it can be repeated.
     """
-    return join_with(read_invitation(join_file), str(join_file), state_dir, wanted, runtime)
+    try:
+        return join_with(read_invitation(join_file), str(join_file), state_dir, wanted, runtime)
+    except ClientError as exc:
+        is_spent = isinstance(exc, SpentString) or not os.path.exists(join_file)  # noqa: PTH110 - never raises
+        if is_spent and not os.path.exists(state_dir / _JOINED):  # noqa: PTH110
+            exc.remedy = _unless_mistyped(state_dir, exc.remedy)
+        raise
+
+
+def _unless_mistyped(state_dir: Path, remedy: str) -> str:
+    """Return the remedy for an empty state directory. After a typo in its path, another join would create a duplicate host."""
+    correction = outside(f"correct -state-dir or the setting state_dir, now {state_dir}")
+    return str(
+        correction.given("if this machine has joined before").otherwise(outside(remedy), "if it needs a new join")
+    )
 
 
 def join_with(
@@ -203,7 +221,8 @@ def joined_access(access: Access, state_dir: Path) -> Access:
     """Add the servers and CAs in the state directory; ClientError if the host has not joined."""
     joined = _read(state_dir)
     if joined is None:
-        raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", "give it -join-file")
+        remedy = _unless_mistyped(state_dir, "give it -join-file")
+        raise ClientError(f"this host has not joined: there is no {state_dir / _JOINED}", remedy)
     servers, follows = access.servers or joined.servers, not (access.servers or joined.fixed)
     return msgspec.structs.replace(
         access,
@@ -290,7 +309,8 @@ def _refuse_namesake(source: str, state_file: Path, roots: Answer) -> None:
 
 def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: Answer) -> Joined:
     """Return the key that the servers have accepted for the join string, and their answer."""
-    proofs, is_new = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock), not state_dir.exists()
+    proofs = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock)
+    new_directories = [each for each in (state_dir, *state_dir.parents) if not each.exists()]  # for the pending key
     key_file, secret = state_dir / KEY_FILE, given.secret.reveal()
     now = theirs = epoch_seconds(ca.runtime.clock)
     with suppress(ValueError):
@@ -306,9 +326,9 @@ def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: A
         raise ClocksDiffer(proofs.clocks or str(exc), "set the wrong clock right, and try again") from exc
     if found is not None:
         return found
-    if is_new:
-        with suppress(OSError):
-            state_dir.rmdir()
+    with suppress(OSError):
+        for each in new_directories:
+            each.rmdir()
     expired = f"expired at {format_time(given.expires_at)}"
     fate = expired if theirs >= given.expires_at else "was used by another host, or deleted"
     if proofs.clocks:
@@ -316,4 +336,4 @@ def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: A
             f"the join string in {source} was refused, and {proofs.clocks}",
             f"set the wrong clock right; if that does not help, {NEW_ONE}",
         )
-    raise ClientError(f"the join string in {source} {fate}", NEW_ONE)
+    raise SpentString(f"the join string in {source} {fate}", NEW_ONE)

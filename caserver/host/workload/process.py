@@ -63,7 +63,7 @@ from caserver.host.workload.join_attempts import (
     join_to_retry,
     joined,
     note_return,
-    way_back,
+    rejoin_remedy,
 )
 from caserver.host.workload.log_setup import configure_logs
 from caserver.host.workload.machines import departure
@@ -432,7 +432,7 @@ class Agent:
             runtime = self._machine.runtime
             self._access = (
                 access,
-                credentials_of(access, self._send_login, runtime, on_join, lambda: way_back(self._settings)),
+                credentials_of(access, self._send_login, runtime, on_join, lambda: rejoin_remedy(self._settings)),
             )
         else:
             self._access[1].renew()  # there may be a new join token

@@ -86,7 +86,7 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
-        remedy = _end_shared_key(host)
+        remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
         remedy = remedy.otherwise(dismissal, f"only if {gone} for good")
     elif finding.reason == Reason.SILENT:
@@ -119,12 +119,13 @@ def _words(finding: FullFinding) -> tuple[str, Remedy]:
     return problem, remedy
 
 
-def _end_shared_key(host: Host) -> Remedy:
+def _leaf_names(host: Host) -> tuple[list[str], list[str]]:
+    """Return the DNS names and the addresses of a host, each as SERVICE=NAME."""
     dns_names, addresses = (
         [f"{each.service}={each.name}" for each in host.claims or () if is_address(each.name) == wanted]
         for wanted in (False, True)
     )
-    return end_shared_key(host.name or host.id, host.services, dns_names, addresses, has_jwt=bool(host.principal))
+    return dns_names, addresses
 
 
 def _end_of_service(finding: FullFinding, host: Host | None, removal: Remedy) -> Remedy:

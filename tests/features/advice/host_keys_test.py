@@ -3,15 +3,22 @@
 import asyncio
 import shlex
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.client import Client, ClientError, ClientSettings
 from caserver.client.join_file import read_join
 from caserver.client.runtime import Runtime
+from caserver.host.workload import join_attempts
 from caserver.host.workload.access import credentials_of
-from caserver.host.workload.join_attempts import explained, way_back
+from caserver.host.workload.join_attempts import explained, rejoin_remedy
+from caserver.server.holders.findings import FullFinding
+from caserver.server.holders.presence import Presence
+from caserver.server.holders.reasons import Reason
+from caserver.server.holders.remedies import words_of
 from tests.testkit.api.hosts import hosts
 from tests.testkit.host.joining import Machine
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator
@@ -29,7 +36,9 @@ async def log_in(machine):
     await machine.clock.advance(2)
     settings = machine.settings(["db"])
     call = Client(ClientSettings(address=machine.servers[0])).call
-    login = credentials_of(settings.access, call, Runtime(clock=machine.clock), way_back=lambda: way_back(settings))
+    login = credentials_of(
+        settings.access, call, Runtime(clock=machine.clock), rejoin_remedy=lambda: rejoin_remedy(settings)
+    )
     return await asyncio.to_thread(login.token)
 
 
@@ -52,21 +61,61 @@ async def test_a_copied_key_ends_also_if_the_copy_has_joined_again(place, tmp_pa
     assert new.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
 
 
-async def test_the_log_has_the_commands_for_a_lost_key(place, tmp_path):
-    machine = await joined(place, tmp_path / "a", "db-1")
-    (machine.state / "host.key").unlink()
+@pytest.mark.parametrize("is_emptied", [False, True])
+@pytest.mark.parametrize("flags", ["", "-service=job -dns=db=db.example.org -ip=db=10.0.0.7 '-description=rack 4'"])
+async def test_a_host_that_has_lost_its_key_keeps_its_name_and_its_names(place, tmp_path, flags, is_emptied):
+    machine = await joined(place, tmp_path / "a", "db-1", flags)
+    (before,) = (each for each in await hosts(place.world) if each["Name"] == "db-1")
+    key = machine.state / "host.key"
+    key.write_text("") if is_emptied else key.unlink()
     with pytest.raises(ClientError, match="neither a key") as caught:
         await log_in(machine)
-    (way,) = of_failure(str(caught.value), lambda _: False).ways
-    invite, install, delete = way.steps
+    way, _ = of_failure(str(caught.value), lambda _: False).ways
+    delete, invite, install = way.steps
 
-    await place.run(invite.command)
-    assert "`caserver install -join-file=db.join -service=db`" in install.text
-    await machine.join(read_join(Path("db.join")), services=["db"])
-    assert not (await place.type(shlex.split(delete.command)[1:])).code
+    deleted = await place.type(shlex.split(delete.command)[1:])
+    assert "command that the deletion prints" in invite.text
+    (printed,) = of_failure(deleted.text, lambda _: False).ways
+    assert not (await place.type(shlex.split(printed.steps[0].command)[1:])).code
+    assert "as db.join, and give it to `caserver install -join-file=db.join -service=db`" in install.text
+    await machine.join(read_join(Path("db-1.join")), services=["db"])
 
     assert await log_in(machine)
-    assert "db-1" not in await place.run("caserver hosts")
+    (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
+    kept = "Name", "Services", "DNSNames", "IPAddresses", "Description"
+    assert [*map(after.get, kept)] == [*map(before.get, kept)]
+
+
+async def test_a_host_with_a_key_is_not_told_to_delete_itself(place, tmp_path):
+    machine = await joined(place, tmp_path / "a", "db-1")
+    await place.run("caserver hosts delete db-1")
+
+    with pytest.raises(ClientError, match=r"-host-name, -dns and -ip.*caserver invite") as caught:
+        await log_in(machine)
+
+    assert "hosts delete" not in str(caught.value)
+
+
+@pytest.mark.parametrize("join_file", ["none", "used", "expired", "deleted"])
+async def test_a_mistyped_state_directory_is_corrected_before_another_join(place, tmp_path, join_file):
+    machine = await joined(place, tmp_path / "a", "db-1")
+    file = machine.directory / "join"
+    flags = {} if join_file == "none" else {"join_file": str(file)}
+    if join_file == "expired":
+        file.write_text(replace(read_join(file), expires_at=1).reveal())
+    if join_file == "deleted":
+        file.unlink()
+
+    def start(state_dir):
+        settings = machine.settings(["db"], state_dir=str(state_dir), **flags)
+        return asyncio.to_thread(join_attempts.joined, settings, Runtime(clock=machine.clock))
+
+    with pytest.raises(ClientError) as caught:
+        await start(tmp_path / "typo/state")
+
+    assert caught.value.remedy.startswith("if this machine has joined before, correct -state-dir")
+    assert not (tmp_path / "typo").exists()
+    assert await start(machine.state)
 
 
 async def test_a_mistyped_service_is_corrected_before_the_join(place, tmp_path):
@@ -109,3 +158,15 @@ async def test_a_holder_that_is_away_with_a_copied_key_has_the_remedy_of_that_ke
     await place.run("caserver hosts delete db-1")
 
     assert "Healthy" in await place.run("caserver status")
+
+
+async def test_a_connected_holder_with_a_copied_key_has_the_remedy_of_its_own_problem(place, tmp_path):
+    original, copy = await joined(place, tmp_path / "a", "db-1"), Machine(place.world, tmp_path / "b")
+    shutil.copytree(original.state, copy.state)
+    for each in (original, copy):
+        await log_in(each)
+    (host,) = (each for each in place.world.log.state.acl.hosts.values() if each.name == "db-1")
+    silent = partial(FullFinding, holder="host db-1", service="db", host_id=host.id, reason=Reason.SILENT)
+
+    assert "replace the key of db-1" in str(words_of(silent(presence=Presence.AWAY), host)[1])
+    assert "read the log of its agent" in str(words_of(silent(presence=Presence.CONNECTED), host)[1])
