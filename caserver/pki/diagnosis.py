@@ -419,8 +419,13 @@ def check_connection(error: OSError, address: str) -> Check:
     return Check("connection", problem, remedy)
 
 
-def check_acceptance(error: OSError | None, address: str, now: datetime, own: Sequence[Check] = ()) -> Check:
-    """Explain whether a server accepted our certificate. ``own`` are the checks of that certificate."""
+def check_acceptance(
+    error: OSError | None, address: str, now: datetime, own: Sequence[Check] = (), cause: Check | None = None
+) -> Check:
+    """Explain whether a server accepted our certificate.
+
+    ``own`` are the checks of that certificate, and ``cause`` is a finding at the server that explains a refusal.
+    """
     if error is None:
         return Check("peer", f"{address} accepts your certificate")
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
@@ -428,4 +433,4 @@ def check_acceptance(error: OSError | None, address: str, now: datetime, own: Se
         if each.fails_at is not None and each.fails_at <= now and not each.is_warning:
             return Check("peer", f"{problem}, and the fault is in -cert: {each.result}", each.remedy, now)
     remedy = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
-    return Check("peer", problem, remedy, now)
+    return Check("peer", problem, cause.remedy if cause else remedy, now)

@@ -20,6 +20,7 @@ from caserver.errors import InvalidConfig
 from caserver.pki.certificates import generated_names, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.checks import Check
+from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
 from caserver.pki.post_quantum.trial import offered_schemes
@@ -64,15 +65,26 @@ def check_peer_roots(
         _by_names(bundle, active, request, now),
         "give -cert and -key with a leaf of the active root",
     )
+    refusal = None if found else check_client_cas(bundle, request)
     if own and accepts([with_wrong_signature(own[0])]):
         remedy = "its handshake also accepts an invalid certificate; check that it verifies its clients"
         found["peer"] = _UNVERIFIED
     elif own:
         found |= _by_handshakes(bundle, active, own, accepts, now)
-    unknown = Check(
+        refusal = None if _is_ours(own[0], bundle) else refusal
+    unknown = refusal or Check(
         _NAME, "not checked: the service does not show whether it has the active root", remedy, is_warning=True
     )
     return [*{"active": unknown, **found}.values(), *_check_algorithm(active, request)]
+
+
+def check_client_cas(bundle: TrustBundle, request: bytes) -> Check | None:
+    """Warn if a server asks only for other CAs. That is no failure, because it may serve only their clients on purpose."""
+    ours = (load_certificate(pem) for root in bundle.roots for pem in (root.pem, *(root.intermediates or ())))
+    if not (others := only_other_cas(request, ours)):
+        return None
+    problem = f"the service refuses mesh clients, unless it trusts more CAs than it names: it asks only for {others}"
+    return Check(_NAME, problem, USE_ROOTS, is_warning=True)
 
 
 def _check_algorithm(active: Root, request: bytes) -> list[Check]:
@@ -183,10 +195,13 @@ def _by_handshakes(
             return {"active": _outdated(active, own[shortest:length], now)}
         return {"active": Check(_NAME, f"the service trusts the active {active}")}
     known = [each for root in bundle.roots for each in root.chain(now)]
-    is_ours = any(uri.startswith(f"spiffe://{bundle.trust_domain}/") for uri in uri_sans(own[0]))
-    if is_ours and not bundle.accepting(own[:1], [*own[1:], *known], now):
+    if _is_ours(own[0], bundle) and not bundle.accepting(own[:1], [*own[1:], *known], now):
         return {"removed": _removed(f"that of your certificate{bundle.unless_namesake}")}
     return {}
+
+
+def _is_ours(leaf: x509.Certificate, bundle: TrustBundle) -> bool:
+    return any(uri.startswith(f"spiffe://{bundle.trust_domain}/") for uri in uri_sans(leaf))
 
 
 def _length_to(root: Root, chain: Chain) -> int:

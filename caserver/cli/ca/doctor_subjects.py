@@ -112,7 +112,8 @@ def _check_service(
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
     if key and (request or error):
-        acceptance = [diagnosis.check_acceptance(error, address, now, diagnosis.check_certificate(own, bundle, now))]
+        of_own, cause = diagnosis.check_certificate(own, bundle, now), peer_roots.check_client_cas(bundle, request)
+        acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
     def accepts(other: peer_roots.Chain) -> bool:
         again, _, refusal = _connect(

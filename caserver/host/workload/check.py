@@ -9,6 +9,8 @@ A port that stays closed is no obstacle: its program accepts nobody, and will re
 Neither is a program that has declined every handshake at this address: it may be healthy, and speak another protocol. Both are
 unverified. Where a handshake has once worked, a declined one is a failure.
 
+A program that asks only for other CAs may do so on purpose. It is no obstacle either, but it confirms nothing.
+
 With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
 """
 
@@ -42,6 +44,7 @@ from caserver.host.workload.given import Address, Given, last_of_each_root, read
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
 from caserver.pki.certificates import public_key_der, read_all
+from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.post_quantum.trial import Trial, Verdict
@@ -53,6 +56,7 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 _RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
+_REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
     "if another program has this address, correct check; otherwise give it the files of this service, and reload it"
 )
@@ -91,6 +95,7 @@ class _Sight(Struct, frozen=True):
     asked_for: str = ""
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # so a repeated command would probably disturb a healthy program
+    other_cas: str = ""  # the CAs that it names, if none of them is ours
 
 
 class Check:
@@ -131,6 +136,7 @@ class Check:
         self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
         self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
         self.is_verified = False  # the same, or it shows its roots and has had no others
+        self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
         self._unseen: _Unseen | None = None  # with it, ``chain`` and ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else former:
@@ -150,6 +156,11 @@ class Check:
     def has_other_protocol(self) -> bool:
         """Whether a program listens, with which no handshake has ever worked at this address."""
         return self._unseen is _Unseen.OTHER_PROTOCOL
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the program may serve no mesh client at all, so that a successful command confirms nothing."""
+        return bool(self._unseen or self._other_cas)
 
     @property
     def is_first_look_due(self) -> bool:
@@ -237,6 +248,7 @@ class Check:
             self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
             self.rules_out_former = self.shows_roots and seen.is_proof
             self.is_verified = self.shows_roots and (seen.is_proof or not seen.needs_proof)
+            self._other_cas = "" if self.shows_roots else seen.other_cas
         elif seen.chain:
             is_in_time = self._clock.monotonic() < self._due_at and self.obstacle is not Obstacle.NOT_LOADED
             self.obstacle = Obstacle.LOADING if is_in_time else Obstacle.NOT_LOADED
@@ -253,8 +265,8 @@ class Check:
             self._log_change(given, seen)
 
     @property
-    def _problem(self) -> Obstacle | _Unseen | None:
-        return self.obstacle if is_failure(self.obstacle) else self._unseen
+    def _problem(self) -> Obstacle | _Unseen | str:
+        return self.obstacle if self.obstacle and is_failure(self.obstacle) else self._unseen or self._other_cas
 
     def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
         now, workload = self._clock.monotonic(), self._workload
@@ -281,6 +293,8 @@ class Check:
             log.warning("cannot check the program", error=seen.error)
         elif self.obstacle is Obstacle.LOADING:
             log.info("the program answers again")
+        elif self.obstacle is None and self._other_cas:
+            log.warning(_REFUSES_MESH, client_cas=self._other_cas, remedy=USE_ROOTS)
         elif self.obstacle is None:
             log.info("the program has its identity again")
         elif seen.presents:
@@ -343,13 +357,14 @@ class Check:
             chain = _served_chain(first, leaf, roots)
             presents, is_other_service = shown_instead(first, leaf)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
+            other_cas = only_other_cas(first.request, [*roots, *gone, *_loaded(leaf.chain)])
             is_proof = has_roots is not None and bool(gone)  # only generated roots have names that tell
             if has_roots is not False and first.request and chain == leaf.chain:
                 # The program asks for a certificate, so its answers to former leaves show which roots it has.
                 earlier = self._usable(former)
                 is_proof = is_proof or bool(peer_roots.only_below(gone, roots, earlier))
                 accepts = partial(self._accepts, found.name)
-                if proven:
+                if proven and proven.other_cas == other_cas:  # otherwise it has another configuration now
                     has_roots = has_roots or proven.has_roots
                 elif has_roots:  # it may trust more roots than it names, as with HAProxy's ca-verify-file
                     revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
@@ -370,6 +385,7 @@ class Check:
             asked_for=found.asked_for,
             presents=presents,
             is_other_service=is_other_service,
+            other_cas=other_cas,
         )
 
     def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:

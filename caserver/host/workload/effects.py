@@ -211,7 +211,7 @@ class Effects:
         A program that has only been sent its roots may have loaded nothing, and still accept the thief.
         """
         check = self._checks[workload][0] if workload in self._checks else None
-        if check is not None and (check.is_verified or check.is_closed or check.has_other_protocol):
+        if check is not None and (check.is_verified or check.is_inconclusive):
             return check.is_verified
         if workload.directory is not None or not all(stream.acknowledges for stream in streams):
             return False
@@ -266,7 +266,7 @@ class Effects:
         uses.obstacles.append(check.obstacle)
         uses.port_closed = check.is_closed
         uses.other_protocol = check.has_other_protocol
-        if uses.port_closed or uses.other_protocol:
+        if check.is_inconclusive:
             uses.confirmed = False
             uses.unchecked = True
 

@@ -153,8 +153,11 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         outside(f"in its agent, {_CHECK}; {_OPTIONAL}"),
     ),
     Reason.WRITTEN: (
-        "its files are written, but nothing has reloaded the program",
-        outside(f"restart the program; in its agent, set exec to its reload command, and {_CHECK}; {_OPTIONAL}"),
+        "its files are written, but nothing shows that the program uses them",
+        outside(
+            "if its agent has check, read its log: the program may ask only for other CAs; otherwise restart the program; "
+            f"in its agent, set exec to its reload command, and {_CHECK}; {_OPTIONAL}"
+        ),
     ),
     Reason.OLDER_AGENT: (
         "its agent does not say whether it has seen the program",

@@ -11,6 +11,7 @@ from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.one_path import one_path
 from caserver.pki.peer_roots import check_peer_roots, names_roots, verifies_with, without_roots
 from tests.testkit.builders import mesh
+from tests.testkit.builders.certificate_request import asking_for
 
 NOW, DAY = mesh.NOW, timedelta(days=1)
 FIRST = mesh.root("ec-256", name="pri-00000001.consul.ca.11111111.consul")
@@ -132,3 +133,35 @@ def test_only_roots_do_not_count_in_a_served_chain():
     assert without_roots([leaf, other, link, *loaded(FIRST)], [leaf, link, other], []) == [leaf, link, other]
     assert without_roots([leaf, link], [leaf], [link]) == [leaf]
     assert without_roots([leaf, link], [leaf], loaded(ACTIVE)) == [leaf, link]
+
+
+def checks_of_request(request, own=""):
+    bundle = TrustBundle(mesh.TRUST_DOMAIN, (Root("f", FIRST, None, "", False), Root("a", ACTIVE, LINKS, "", True)))
+    trusted = loaded(FIRST, ACTIVE)
+    return check_peer_roots(
+        bundle, NOW, request=request, served_pem=SHORT, own_pem=own, accepts=lambda it: bool(one_path(it, trusted, ()))
+    )
+
+
+@pytest.mark.parametrize("version", ["1.2", "1.3"])
+def test_a_service_that_asks_only_for_other_cas_refuses_mesh_clients(version):
+    (found,) = checks_of_request(asking_for(PARTNER, mesh.root("ec-256", name="a\x1b[2J"), version=version))
+
+    assert ("refuses mesh clients" in found.result, "CN=other" in found.result) == (True, True)
+    assert (found.is_warning, found.result.isprintable(), "roots.pem" in found.remedy) == (True, True, True)
+
+
+@pytest.mark.parametrize(
+    ("message", "own"),
+    [
+        (asking_for(), ""),
+        (asking_for(PARTNER)[:-3], ""),
+        (asking_for(PARTNER, ACTIVE), ""),
+        (asking_for(SECOND), ""),
+        (asking_for(PARTNER), NEW),
+        (asking_for(PARTNER), OLD),
+    ],
+    ids=["no names", "truncated", "also ours", "cross-signer", "accepts a new leaf", "accepts an old leaf"],
+)
+def test_no_refusal_of_mesh_clients_is_claimed_without_evidence(message, own):
+    assert not any("mesh clients" in each.result for each in checks_of_request(message, own))

@@ -16,6 +16,8 @@ from caserver.common.text.fields import Secret
 from caserver.host.workload.check import GRACE
 from caserver.host.workload.given import Given, given_files
 from caserver.pki.effect_report import Obstacle
+from tests.testkit.builders import mesh
+from tests.testkit.builders.certificate_request import asking_for
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host
 from tests.testkit.host.effect_rig import CHECK, RELOAD, Rig
@@ -222,3 +224,24 @@ async def test_a_single_run_reports_another_protocol(rig):
         await rig.clock.advance(GRACE + 2)
         effect = (await looking)["web"]
     assert (effect.obstacle, effect.other_protocol) == (None, True)
+
+
+def ask_for_another_ca(rig):
+    """Like nginx, the program refuses no client in the handshake."""
+    request = asking_for(mesh.root("ec-256", name="HTTPS CA"))
+    rig.shake = lambda *_, **__: replace(Rig.shake(rig), request=request)
+
+
+@pytest.mark.parametrize("was_verified", [False, True])
+async def test_a_program_that_asks_only_for_other_cas_is_logged_once_and_never_confirmed(rig, was_verified):
+    if not was_verified:
+        ask_for_another_ca(rig)
+    with capture_logs() as logs:
+        async with rig.agent(command=RELOAD, check=CHECK):
+            ask_for_another_ca(rig)
+            assert (await rig.after(40), rig.effect.verified) == (("A", "A", False, None), False)
+            assert (await rig.after(70, rig.rotate), len(rig.ran)) == (("AB", "BA", False, None), 2)
+            del rig.shake
+            assert (await rig.after(40), rig.effect.verified) == (("AB", "BA", True, None), True)
+    (line,) = [line for line in logs if line["log_level"] == "warning"]
+    assert ("CN=HTTPS CA" in line["client_cas"], "roots.pem" in line["remedy"]) == (True, True)
