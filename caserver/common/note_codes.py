@@ -87,6 +87,8 @@ class NoteCode(StrEnum):
     SERVICES_BREAK = "ServicesBreak", "names count"
     SERVICES_MAY_BREAK = "ServicesMayBreak", "names count"
     LEAVES_REJECTED = "LeavesRejected", "names count"
+    PEERS_REJECTED = "PeersRejected", "names count"
+    PEERS_MAY_BE_REJECTED = "PeersMayBeRejected", "names count"
     LEAVES_END = "LeavesEnd", "names count"
 
     # The steps and effects of a change of the CA.

@@ -6,6 +6,7 @@ A holder has received a leaf that is still valid. ``counting`` finds the holders
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
+from enum import Enum, auto
 from math import ceil, inf
 from typing import Protocol
 
@@ -36,11 +37,20 @@ AFTER_RESTORE = notes.Note(
 )
 
 
+class Lag(Enum):
+    """How a holder depends on a former root. That decides who refuses whom after a withdrawal."""
+
+    LEAF = auto()  # its leaf may be under that root, so its peers will refuse it
+    ROOTS = auto()  # its leaf is current, but it lacks the active root, so it will refuse its peers
+    UNKNOWN_ROOTS = auto()  # its leaf is current, and its agent does not know the roots of the program
+
+
 class Census(Doubts):
     """All holders, and those that depend on former roots. Unless noted, the dictionaries are by service."""
 
     holdings: list[Holding] = field(default_factory=list)  # without those that are deleted or gone
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> its leaf under a former root
+    lags: dict[tuple[str, str], Lag] = field(default_factory=dict)  # of those, by service and holder
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
@@ -90,9 +100,14 @@ class Census(Doubts):
                 del behind[service]
         return replace(self, behind=behind, moved_at=moved_at)
 
-    def old_leaves(self, service: str) -> list[LeafBatch]:
-        """Return the leaves under former roots that a service uses, or may use."""
-        return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
+    def lag_of(self, service: str, holder: str) -> Lag:
+        """Return how a holder in ``behind`` depends on its former root."""
+        return self.lags.get((service, holder), Lag.LEAF)
+
+    def old_leaves(self, service: str, lags: Collection[Lag] = tuple(Lag)) -> list[LeafBatch]:
+        """Return the leaves by which a service depends on former roots, or may depend on them."""
+        known = (leaf for name, leaf in self.behind.get(service, {}).items() if self.lag_of(service, name) in lags)
+        return [*known, *self.unknown.get(service, {}).values()]
 
     def deleted_under(self, root_ids: Iterable[str]) -> set[Holder]:
         """Return the accounts of the deleted holders that have leaves under these roots."""

@@ -20,7 +20,7 @@ from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.server.holders.announcements import announced_reports
 from caserver.server.holders.attendance import LINGER, Attendance
-from caserver.server.holders.census import AT_ONCE, Census
+from caserver.server.holders.census import AT_ONCE, Census, Lag
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
@@ -434,6 +434,8 @@ class _Count:
             census.lost += (report for report in holding.running if isinstance(report, LostReport))
         if old is not None:
             census.behind.setdefault(holding.service, {})[holding.name] = old
+            if census.lags.get(name := (holding.service, holding.name)) is not Lag.LEAF:  # two may share a name
+                census.lags[name] = self._lag(holding)
         elif holding.reports or holding.has_receipt:
             at = max([int(self._arrived.get(key, leaf.first_at)), *(each.moved_at for each in holding.reports)])
             census.moved_at[holding.service] = max(at, census.moved_at.get(holding.service, 0))
@@ -495,6 +497,13 @@ class _Count:
     @cached_property
     def _goal(self) -> Goal:
         return Goal.of_rotation(self._state)
+
+    def _lag(self, holding: Holding) -> Lag:
+        """Return how a holder that is behind depends on a former root."""
+        reports = [report for report in holding.running if self._goal.lacking(report)]
+        if not reports or not all(map(self._goal.has_leaf, reports)):
+            return Lag.LEAF
+        return Lag.ROOTS if any(report.roots for report in reports) else Lag.UNKNOWN_ROOTS
 
     def _old_leaf(self, holding: Holding) -> LeafBatch | None:
         """Return the leaf by which a holder depends on a former root; None if it has moved."""

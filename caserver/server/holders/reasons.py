@@ -71,7 +71,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         outside(
             "read the log of its agent, and correct check if that address presents another service; otherwise read the log "
             "of the program, and correct its configuration or the command exec; or restart the program. "
-            "A program that reads roots only at its start needs exec_roots"
+            "It must read the files of its agent, not copies. A program that reads roots only at its start needs exec_roots"
         ),
     ),
     Obstacle.CHECK_FAILED: (

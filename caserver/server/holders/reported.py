@@ -220,9 +220,13 @@ class Goal(Struct, frozen=True):
         issuers = staying.union(map(tag_of_id, twins))
         return cls(step, tag_of_id(active.id) if active else "", issuers, issuers, staying)
 
+    def has_leaf(self, report: Reported) -> bool:
+        """Return whether the leaf in effect goes on working."""
+        return not self.issuers.isdisjoint(report.path[:1])
+
     def lacking(self, report: Reported) -> RevocationStep | None:
         """Return the first step that a holder has not put into effect; None if it is up to date."""
-        if self.active not in report.roots or self.issuers.isdisjoint(report.path[:1]):
+        if self.active not in report.roots or not self.has_leaf(report):
             return RevocationStep.ROTATE
         if self.step is not RevocationStep.ROTATE and not self.linked.issuperset(report.path):
             return RevocationStep.SHORTEN

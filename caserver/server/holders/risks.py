@@ -15,14 +15,15 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.long_work import Steps
-from caserver.pki.chain import accepts
+from caserver.pki.certificates import load_certificate
+from caserver.pki.chain import accepts, same_authority
 from caserver.pki.effect_report import Obstacle, tag_of_id
 from caserver.server.holders.census import AT_ONCE
 from caserver.server.holders.evidence import Timing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.reported import Goal, Note, Reported, note_of
+from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.machine.revocation import course_of
 from caserver.server.state.stored.model import CARoot, CAState
@@ -31,6 +32,8 @@ from caserver.server.state.views.links import NewChains
 
 TRUSTS_WITHDRAWN = "it still trusts a withdrawn root"
 MAY_TRUST_WITHDRAWN = "it may still trust a withdrawn root"
+REFUSES_PEERS = f"it refuses its peers now, because it lacks the active root, and {TRUSTS_WITHDRAWN}"
+MAY_REFUSE_PEERS = f"it may refuse its peers now, and {MAY_TRUST_WITHDRAWN}"
 LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"
 MAY_LACK_ROOT = "it may lack the active root, and then refuses new leaves that carry no cross-signed certificate"
 LEAF_REFUSED = "its leaf is under a root that has left the trust bundle"
@@ -92,16 +95,30 @@ class _Outlook:
         if note_of(report) == Note.NO_LEAF:
             return
         if not goal.barred.isdisjoint(report.roots):
-            yield Risk(now, TRUSTS_WITHDRAWN)
+            yield Risk(now, REFUSES_PEERS if self._refuses_new_leaves(report) else TRUSTS_WITHDRAWN)
             return
         # An agent that has just started reports a failed order before it knows the roots of its program.
         is_failing = report.obstacle in FAILURES and now >= report.pending_until
         if not report.roots and is_failing and self._may_have_withdrawn_leaves and not self._is_new(host_id):
-            yield Risk(now, MAY_TRUST_WITHDRAWN)
+            has_wrong_roots = report.obstacle == Obstacle.NOT_LOADED and goal.has_leaf(report)
+            yield Risk(now, MAY_REFUSE_PEERS if has_wrong_roots else MAY_TRUST_WITHDRAWN)
             return
         if report.roots and goal.active not in report.roots:
             yield Risk(max(self._reached_until.get(each, now) for each in report.roots), LACKS_ROOT)
         yield from self._of_leaf(report)
+
+    def _refuses_new_leaves(self, report: Reported) -> bool:
+        """Return whether new leaves lead to none of the roots of a report. A stand-in only guesses those roots."""
+        if isinstance(report, LostReport) or not self._withdrawn_twins.isdisjoint(report.roots):
+            return False
+        return all(self._reached_until.get(each, self._now) <= self._now for each in report.roots)
+
+    @cached_property
+    def _withdrawn_twins(self) -> set[str]:
+        """The withdrawn roots with the name and key of the active root. They still accept its leaves."""
+        active = self._state.active_root
+        own, withdrawn = active and load_certificate(active.pem), removals_of(self._state).roots
+        return {tag_of_id(each.id) for each in withdrawn if own and same_authority(load_certificate(each.pem), own)}
 
     def _of_leaf(self, report: Reported) -> Iterator[Risk]:
         now = self._now

@@ -102,3 +102,46 @@ async def test_the_remedy_of_an_unverified_program_is_a_check(place, settings):
 
     assert "set check to a port of the program that asks for client certificates" in holder["Remedy"]
     assert "doctor -tls" not in holder["Remedy"]
+
+
+async def with_stale_roots(place, *, are_known):
+    """Rotate, while the program of db loads only its new leaf. Return its agent and the ID of the old root."""
+    db = await place.fleet.checked("db-1", "db")
+    old, roots = place.fleet.state.active_root.id, db.roots
+    read(await put(place.world, "/v1/connect/ca/rotate"))
+    await place.wait(10)
+    db.roots, db.obstacle = roots if are_known else (), "NotLoaded"
+    await db.report()
+    await place.wait(60)
+    return db, old
+
+
+@pytest.mark.parametrize("are_known", [True, False])
+async def test_a_withdrawal_says_that_a_program_with_stale_roots_rejects_its_peers(place, are_known):
+    _, old = await with_stale_roots(place, are_known=are_known)
+
+    plan = " ".join((await place.type(["roots", "withdraw", "-dry-run", old])).text.split())
+
+    assert ("until they have a new leaf" in plan, "whose leaf proxies will reject" in plan) == (False, False)
+    assert f"active root, and {'will' if are_known else 'would then'} reject their peers: db on host db-1" in plan
+
+
+@pytest.mark.parametrize("flags", [[], ["-root=former"]])
+async def test_a_service_with_stale_roots_is_listed_with_the_root_of_its_leaf(place, flags):
+    await with_stale_roots(place, are_known=True)
+
+    (row,) = [row for row in (await place.type(["services", *flags])).text.splitlines() if row.startswith("db ")]
+
+    assert place.fleet.state.active_root.id.startswith(row.split()[2])
+
+
+@pytest.mark.parametrize("are_known", [True, False])
+async def test_after_a_withdrawal_a_program_with_only_that_root_refuses_its_peers(place, are_known):
+    db, old = await with_stale_roots(place, are_known=are_known)
+    read(await put(place.world, f"/v1/connect/ca/withdraw?root={old}"))
+    db.path = db.path[:1]
+    await place.wait(10)
+
+    (line,) = await findings(place)
+
+    assert f"it {'refuses' if are_known else 'may refuse'} its peers now" in line

@@ -304,7 +304,7 @@ async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
 
     found = [(verdict, text.rpartition("; ")[2], seconds <= 0) for verdict, text, seconds in await checks(fleet)]
 
-    assert found == [("FAIL", risks.TRUSTS_WITHDRAWN, True), ("WARN", risks.LEAF_REFUSED, True)]
+    assert found == [("FAIL", risks.REFUSES_PEERS, True), ("WARN", risks.LEAF_REFUSED, True)]
     assert (await scrape(fleet))["holders_at_risk"] == 1
 
 

@@ -27,7 +27,7 @@ from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import AtRisk, Failing, Straggler
 from caserver.server.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.server.api.handlers.connect_ca import check_ca
-from caserver.server.holders.census import Census
+from caserver.server.holders.census import Census, Lag
 from caserver.server.holders.findings import rank_of
 from caserver.server.holders.progress import Progress, progress
 from caserver.server.holders.remedies import words_of
@@ -351,9 +351,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     state, services, survey, census = view.state, view.services, view.survey, view.survey.census
     if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
-    shown = {
-        name: _shown(each.newest, census.old_leaves(name), root_id) for name, each in services.items() if search in name
-    }
+    shown = {name: _shown(name, each.newest, census, root_id) for name, each in services.items() if search in name}
     matched = sorted((name, leaf) for name, leaf in shown.items() if leaf is not None and leaf.not_after <= last)
     failing = Counter(each.service for each in survey.failing if search in each.service)
     page = (
@@ -372,10 +370,13 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     return json_reply(node, call, document)
 
 
-def _shown(newest: LeafBatch, old: list[LeafBatch], root_id: str) -> LeafBatch | None:
+def _shown(service: str, newest: LeafBatch, census: Census, root_id: str) -> LeafBatch | None:
     """Return the leaf that stands for a service; None if the service does not depend on the root that a request names."""
-    found = old if root_id == _FORMER else [each for each in old or [newest] if each.root_id.startswith(root_id)]
-    return min(found, key=lambda each: each.not_after, default=None)
+    old, in_use = census.old_leaves(service), census.old_leaves(service, [Lag.LEAF]) or [newest]
+    needed = old if root_id == _FORMER else [each for each in (*old, *in_use) if each.root_id.startswith(root_id)]
+    # A program that only lacks the active root depends on a former one, but has no leaf under it.
+    found = [each for each in in_use if each in needed] or in_use
+    return min(found, key=lambda each: each.not_after) if needed else None
 
 
 def _last_expiry(node: NodeView, given: str) -> float:

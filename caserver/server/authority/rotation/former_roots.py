@@ -32,7 +32,7 @@ from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.config_reader import SHARED_KEYS
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
-from caserver.server.holders.census import AFTER_RESTORE, Census, TakeCensus
+from caserver.server.holders.census import AFTER_RESTORE, Census, Lag, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.excusals import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
@@ -472,22 +472,35 @@ def _unaffected(state: CAState, gone: Sequence[str]) -> Collection[str]:
     return {each.id for each in state.roots}.union(withdrawn_ids(state)).difference(gone)
 
 
-def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
-    """Say which services and holders break when the roots with these IDs go."""
+def _breaking(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
+    """Name the services and holders that break, by the side that refuses the connection."""
     behind = ending_with(state, census.behind, gone)
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
-    broken = {service for service, _ in behind} | (unknown - renewed)
+    by_lag = {lag: [each for each in behind if census.lag_of(*each) is lag] for lag in Lag}
+    holders = {lag: [*map(" on ".join, found)] for lag, found in by_lag.items()}
+    broken = {service for service, _ in by_lag[Lag.LEAF]} | (unknown - renewed)
     orphans = sorted(map(" on ".join, ending_with(state, census.deleted, gone)))
     lists = (
         (NoteCode.SERVICES_BREAK, "services that break until they have a new leaf", sorted(broken)),
-        (NoteCode.LEAVES_REJECTED, "holders whose leaf proxies will reject", [*map(" on ".join, behind)]),
+        (NoteCode.LEAVES_REJECTED, "holders whose leaf proxies will reject", holders[Lag.LEAF]),
+        (NoteCode.PEERS_REJECTED, "holders that lack the active root, and will reject their peers", holders[Lag.ROOTS]),
+        (
+            NoteCode.PEERS_MAY_BE_REJECTED,
+            "holders that may lack the active root, and would then reject their peers",
+            holders[Lag.UNKNOWN_ROOTS],
+        ),
         (NoteCode.SERVICES_MAY_BREAK, "services that may break", sorted(unknown - broken)),
         (NoteCode.LEAVES_END, "leaves that end with it, and get no successor", orphans),
     )
-    warnings = [
+    return [
         Note(code, f"{title}: {_some(names)}", names=names, count=len(names)) for code, title, names in lists if names
     ]
+
+
+def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
+    """Say which services and holders break when the roots with these IDs go."""
+    behind, warnings = ending_with(state, census.behind, gone), _breaking(state, census, gone, now)
     warnings += [*_reported(state, census, gone, now), *departure_warnings(state)]
     warnings += pods_ending_with(state, census.pods, gone, now).lines()
     warnings += _chains_of_pods(state, census.pods, gone, now)
