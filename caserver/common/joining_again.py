@@ -18,17 +18,11 @@ def _installation(file: str, service: str) -> str:
     return shlex.join(["caserver", "install", f"-join-file={file}", f"-service={service}"])
 
 
-def flags_of_names(dns_names: Sequence[str], addresses: Sequence[str]) -> list[str]:
-    """Return the flags of ``caserver invite`` for the names of a former host. That host or its leaves may still have them."""
-    names = [*(f"-dns={each}" for each in dns_names), *(f"-ip={each}" for each in addresses)]
-    return [*names, "-shared"] if names else []
-
-
 def join_again(services: Sequence[str], join_file: Path | None, keyless_host: str | None = None) -> Remedy:
     """Return how the machine of an agent joins again. ``join_file`` is the setting of that agent.
 
-    ``keyless_host`` is the ID of its host, if the key is lost. Only the servers know the names of that host, so the
-    deletion prints the invitation.
+    ``keyless_host`` is the ID of its host, if the key is lost. The deletion comes last, because no revocation waits for a
+    deleted host.
     """
     file = f"{services[0]}.join".lstrip("-")
     use = outside(
@@ -39,10 +33,12 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     )
     if not keyless_host:
         return invitation(services, f"-out={file}", to="invite it (add its former -host-name, -dns and -ip)").then(use)
-    deletion = run("hosts delete -rejoin", f"-id={keyless_host}").given("if this machine is not a clone")
-    remedy = deletion.then(outside("run the `caserver invite` command that the deletion prints")).then(use)
-    new_host = outside("create the join file with `caserver invite` instead")
-    return remedy.otherwise(new_host, "if it is a clone or its host is already deleted")
+    names = run("hosts read", f"-id={keyless_host}", to="see the names of the former host")
+    with_names = "invite the machine again (add a new -host-name, and -shared with the former -dns and -ip)"
+    deletion = run(
+        "hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key, unless this machine is a clone"
+    )
+    return names.then(invitation(services, f"-out={file}", to=with_names)).then(use).then(deletion)
 
 
 def end_shared_key(
@@ -58,7 +54,8 @@ def end_shared_key(
         )
     else:
         file = f"{host}.join"
-        flags = f"-host-name={host[:50]}-new", *flags_of_names(dns_names, addresses), f"-out={file}"
+        names = [*(f"-dns={each}" for each in dns_names), *(f"-ip={each}" for each in addresses)]
+        flags = f"-host-name={host[:50]}-new", *names, *["-shared"] * bool(names), f"-out={file}"
         joins = (
             f"on the original machine, give that file to `{_installation(file, services[0])}` or to -join-file of its agent, "
             "and invite each remaining clone as a separate host"

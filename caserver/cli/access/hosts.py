@@ -19,7 +19,6 @@ from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID
 from caserver.cli.printers.output import complain, say, table, warn
 from caserver.cli.printers.results import show_data
-from caserver.common.joining_again import flags_of_names, invitation
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import HostAnswer, HostChange
@@ -149,21 +148,10 @@ def _after_deletion(host: HostAnswer | None, host_id: str, *, may_rejoin: bool) 
         return ["the machine can join again with a JWT. Its former leaves stay valid until they expire."]
     readmit, revoke = with_own_flags(f"caserver readmit {machine}"), with_own_flags(f"caserver revoke -host={host_id}")
     found = [f"the machine is barred. To let it join again, run: {readmit}"] if machine else []
-    if may_rejoin and host and host["Joined"]:
-        found.append(f"to invite the machine again with the same name and names, run: {_invitation_like(host)}")
     if host is None or host["Joined"]:
         leaves = "its leaves" if host else "if the host had joined, its leaves"
         found.append(f"{leaves} stay valid until they expire. If it was stolen, run: {revoke}")
     return found
-
-
-def _invitation_like(host: HostAnswer) -> str:
-    """Return the command that invites a host with all settings of this one."""
-    texts = {"host-name": host.get("Name"), "description": host["Description"]}
-    flags = [f"-{flag}={text}" for flag, text in texts.items() if text]
-    flags += flags_of_names(host.get("DNSNames", ()), host.get("IPAddresses", ()))
-    file = f"{host.get('Name') or host['ID'][:SHORT_ID]}.join"
-    return with_own_flags(invitation(host["Services"], *flags, f"-out={file}").command)
 
 
 def list_hosts(acl: ACL, printer: HostPrinter) -> None:
@@ -248,7 +236,7 @@ COMMANDS = (
         Flag(
             "rejoin",
             "Bar neither the machine nor the name, as after the machine has lost its key. It then joins again with its JWT, or "
-            "after `invite -ensure`. For a host without a JWT, print the `invite` command that keeps its name and names.",
+            "after `invite -ensure`.",
             Takes.NOTHING,
         ),
         FORMAT[0],

@@ -1,7 +1,6 @@
 """A host has a copied or a lost key, or a mistyped service."""
 
 import asyncio
-import shlex
 import shutil
 from functools import partial
 from pathlib import Path
@@ -62,28 +61,25 @@ async def test_a_copied_key_ends_also_if_the_copy_has_joined_again(place, tmp_pa
 
 
 @pytest.mark.parametrize("is_emptied", [False, True])
-@pytest.mark.parametrize("flags", ["", "-service=job -dns=db=db.example.org -ip=db=10.0.0.7 '-description=rack 4'"])
-async def test_a_host_that_has_lost_its_key_keeps_its_name_and_its_names(place, tmp_path, flags, is_emptied):
-    machine = await joined(place, tmp_path / "a", "db-1", flags)
-    (before,) = (each for each in await hosts(place.world) if each["Name"] == "db-1")
+async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(place, tmp_path, is_emptied):
+    machine = await joined(place, tmp_path / "a", "db-1", "-dns=db.example.org")
     key = machine.state / "host.key"
     key.write_text("") if is_emptied else key.unlink()
     with pytest.raises(ClientError, match="neither a key") as caught:
         await log_in(machine)
-    way, _ = of_failure(str(caught.value), lambda _: False).ways
-    delete, invite, install = way.steps
+    (way,) = of_failure(str(caught.value), lambda _: False).ways
+    look, invite, install, delete = way.steps
 
-    deleted = await place.type(shlex.split(delete.command)[1:])
-    assert "command that the deletion prints" in invite.text
-    (printed,) = of_failure(deleted.text, lambda _: False).ways
-    assert not (await place.type(shlex.split(printed.steps[0].command)[1:])).code
-    assert "as db.join, and give it to `caserver install -join-file=db.join -service=db`" in install.text
-    await machine.join(read_join(Path("db-1.join")), services=["db"])
+    assert "db.example.org" in await place.run(look.command)
+    assert "a new -host-name, and -shared with the former -dns" in invite.text
+    await place.run(f"{invite.command} -host-name=db-2 -shared -dns=db.example.org")
+    assert "`caserver install -join-file=db.join -service=db`" in install.text
+    await machine.join(read_join(Path("db.join")), services=["db"])
+    await place.run(delete.command)
 
     assert await log_in(machine)
     (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
-    kept = "Name", "Services", "DNSNames", "IPAddresses", "Description"
-    assert [*map(after.get, kept)] == [*map(before.get, kept)]
+    assert after["DNSNames"] == ["db=db.example.org"]
 
 
 async def test_a_host_with_a_key_is_not_told_to_delete_itself(place, tmp_path):
