@@ -94,7 +94,7 @@ class _Sight(Struct, frozen=True):
     greets: bool = False  # so ``unseen`` is not caused by a program that only starts
     asked_for: str = ""
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
-    is_other_service: bool = False  # so a repeated command would probably disturb a healthy program
+    is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
 
 
@@ -256,8 +256,7 @@ class Check:
                 self.roots = roots
             elif seen.has_roots is False and self.roots == roots:
                 self.roots = None
-            if not seen.is_other_service:
-                self._run_again(has_leaf=seen.chain == given.leaf.chain, has_roots=seen.has_roots)
+            self._run_again(seen, has_leaf=seen.chain == given.leaf.chain)
         else:
             self.obstacle = seen.failure
         self._on_change()
@@ -268,16 +267,18 @@ class Check:
     def _problem(self) -> Obstacle | _Unseen | str:
         return self.obstacle if self.obstacle and is_failure(self.obstacle) else self._unseen or self._other_cas
 
-    def _run_again(self, *, has_leaf: bool, has_roots: bool | None) -> None:
+    def _run_again(self, seen: _Sight, *, has_leaf: bool) -> None:
         now, workload = self._clock.monotonic(), self._workload
         if now < self._repeat_at:
             return
         self._repeat_at = now + self._reloads.next()
-        if has_roots is False and workload.roots_command and self._restarts < _RESTARTS_MAX:
+        lacks_roots = seen.has_roots is False and not seen.is_other_service
+        if lacks_roots and workload.roots_command and self._restarts < _RESTARTS_MAX:
             self._restarts += 1
             self._repeat(workload.roots_command, self.chain)
         elif workload.command and not (has_leaf and workload.roots_command):
-            if workload.spread:  # it restarts the program, and endless waits for its turn would hide the failure
+            # With spread it restarts the program, and endless waits for its turn would hide the failure.
+            if workload.spread or seen.is_other_service:
                 if self._restarts >= _RESTARTS_MAX:
                     return
                 self._restarts += 1
