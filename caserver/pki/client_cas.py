@@ -12,6 +12,7 @@ from caserver.pki.tls import extensions_of
 _HEADER = 4  # bytes of a handshake message: its type and its length
 _AUTHORITIES = 47  # the extension of TLS 1.3, RFC 8446 4.2.4
 _SHOWN = 3  # a server with the CAs of the system names more than 100
+_NAME_MAX = 200  # characters
 
 USE_ROOTS = "if mesh clients must reach it, let it verify clients with roots.pem (in nginx: ssl_client_certificate)"
 
@@ -22,13 +23,18 @@ def only_other_cas(request: bytes, ours: Iterable[x509.Certificate]) -> str:
     Such a server refuses mesh clients, unless it trusts more CAs than it names.
     """
     known = {name.public_bytes() for each in ours for name in (each.subject, each.issuer)}
-    names = _names(request)
-    if not known.isdisjoint(names):
-        return ""
     try:
-        return first_few([printable(x509.Name.from_bytes(each).rfc4514_string()) for each in names], _SHOWN)
+        names = _names(request)
     except ValueError:
         return ""
+    return first_few([*map(_shown, names)], _SHOWN) if known.isdisjoint(names) else ""
+
+
+def _shown(name: bytes) -> str:
+    try:
+        return printable(x509.Name.from_bytes(name).rfc4514_string()[:_NAME_MAX])
+    except (ValueError, TypeError):
+        return "a CA with an unreadable name"
 
 
 def _names(request: bytes) -> list[bytes]:
@@ -44,6 +50,8 @@ def _names(request: bytes) -> list[bytes]:
 
 
 def _split(data: bytes, size: int = 2) -> tuple[bytes, bytes]:
-    """Return a field that begins with its length in ``size`` bytes, and the data after it."""
+    """Return a field that begins with its length in ``size`` bytes, and the data after it; ValueError if it is cut off."""
     end = size + int.from_bytes(data[:size])
+    if end > len(data):
+        raise ValueError("the message is cut off")
     return data[size:end], data[end:]

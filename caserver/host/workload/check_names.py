@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -90,7 +91,10 @@ def shown_instead(handshake: Handshake, leaf: Leaf) -> tuple[str, bool]:
         uri, *_ = uri_sans(shown)
         return uri[:_SHOWN_MAX], parse_service_uri(uri).service != leaf.service
     except (ValueError, InvalidCSR, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
-        return shown.subject.rfc4514_string()[:_SHOWN_MAX] or "a certificate without a SPIFFE ID", False
+        subject = ""
+        with suppress(ValueError, TypeError):  # a malformed name
+            subject = shown.subject.rfc4514_string()[:_SHOWN_MAX]
+        return subject or "a certificate without a SPIFFE ID", False
 
 
 def _shows(handshake: Handshake, spiffe_id: str) -> bool:

@@ -151,6 +151,16 @@ def test_a_service_that_asks_only_for_other_cas_refuses_mesh_clients(version):
     assert (found.is_warning, found.result.isprintable(), "roots.pem" in found.remedy) == (True, True, True)
 
 
+@pytest.mark.parametrize("string", [b"\x03\x05\x00ther", b"\x14\x05\xfcther"], ids=["bits", "Latin-1"])
+def test_an_unreadable_name_of_a_ca_is_not_ours(string):
+    request = asking_for(PARTNER)
+    assert b"\x13\x05other" in request
+
+    (found,) = checks_of_request(request.replace(b"\x13\x05other", string))
+
+    assert "refuses mesh clients" in found.result
+
+
 @pytest.mark.parametrize(
     ("message", "own"),
     [
