@@ -19,7 +19,7 @@ from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import GRACE, LostReport, Note, Reported, note_of
+from caserver.server.holders.reported import GRACE, LostReport, Note, NotedReport, Reported, note_of
 from caserver.server.holders.unrecognized import CallsWithoutToken
 from caserver.server.state.stored.model import CAState
 
@@ -122,7 +122,7 @@ class Processes:
         if listing is None or listing.listed_at >= report.at or listing.run == report.run:
             return report, listing
         if report.is_last and report.service in listing.services and self._is_connected(caller, report.reporter):
-            return replace(report, is_last=False), listing
+            return _as_written(report), listing
         return report, None  # as after a downgrade of the agent
 
     def _is_connected(self, caller: Holder, reporter: str) -> bool:
@@ -218,3 +218,9 @@ class Processes:
         holder = read_holder(text)
         present_id = self._renamed.get(holder.host_id)
         return replace(holder, account=present_id) if present_id else holder
+
+
+def _as_written(report: Reported) -> Reported:
+    """Return the last report of one process as it counts for another one. It shows the files, but not what a program uses."""
+    running = replace(report, is_last=False, confirmed=False)
+    return running.released if isinstance(running, NotedReport) and running.note == Note.VERIFIED else running

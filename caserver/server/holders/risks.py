@@ -99,7 +99,10 @@ class _Outlook:
             return
         # An agent that has just started reports a failed order before it knows the roots of its program.
         is_failing = report.obstacle in FAILURES and now >= report.pending_until
-        if not report.roots and is_failing and self._may_have_withdrawn_leaves and not self._is_new(host_id):
+        is_new = report.obstacle != Obstacle.NOT_LOADED and self._is_new(
+            host_id
+        )  # a program may be older than its host
+        if not report.roots and is_failing and self._may_have_withdrawn_leaves and not is_new:
             has_wrong_roots = report.obstacle == Obstacle.NOT_LOADED and goal.has_leaf(report)
             yield Risk(now, MAY_REFUSE_PEERS if has_wrong_roots else MAY_TRUST_WITHDRAWN)
             return

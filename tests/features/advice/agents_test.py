@@ -22,6 +22,7 @@ async def test_the_last_report_of_another_process_does_not_end_a_connected_agent
     await other.report(is_last=True, shuts_down=shuts_down)
     await place.clock.advance(60)  # the agent only waits in its query
     assert ((await fleet.presence())["db-1"], names((await fleet.survey())["Blockers"])) == ("connected", [])
+    assert [each["Service"] for each in (await fleet.survey())["Unverified"]["Named"]] == ["db"]
 
     await fleet.stop(agent)
 
@@ -41,7 +42,8 @@ async def test_a_single_run_of_another_service_is_away_beside_a_connected_agent(
 
 @pytest.mark.parametrize("rotates", [False, True])
 @pytest.mark.parametrize("is_new", [False, True])
-async def test_only_a_host_from_before_a_withdrawal_may_trust_that_root(place, is_new, rotates):
+@pytest.mark.parametrize("obstacle", ["WriteFailed", "NotLoaded"])
+async def test_only_a_host_or_program_from_before_a_withdrawal_may_trust_that_root(place, is_new, rotates, obstacle):
     fleet = place.fleet
     await fleet.checked("thief", "shop")
     db = None if is_new else await fleet.checked("db-1", "db")
@@ -51,10 +53,10 @@ async def test_only_a_host_from_before_a_withdrawal_may_trust_that_root(place, i
     if rotates:
         read(await put(place.world, "/v1/connect/ca/rotate"))
 
-    await db.report(is_last=True, Obstacle="WriteFailed", **UNKNOWN)
+    await db.report(is_last=True, Obstacle=obstacle, **UNKNOWN)
 
     (line,) = await findings(place)
-    assert ("withdrawn root" in line) != is_new
+    assert ("withdrawn root" in line) == (obstacle == "NotLoaded" or not is_new)  # a program may be older than its host
 
 
 async def test_the_failure_of_a_single_run_stays_named(place):
