@@ -24,6 +24,7 @@ from caserver.server.raft.storage.file_names import LOCK_FILE
 _DIRECTORY_MODE = 0o700
 _FILE_MODE = 0o600
 _AHEAD = bytes(64 << 10)  # written behind an append that leaves the space allocated before
+_NOT_FOUND = {errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ESTALE}
 _SPARE = 2  # descriptors in reserve: without one the journal could not be rewritten, and the server would stop
 _OPEN = os.O_CLOEXEC | os.O_NOFOLLOW  # a symbolic link in the directory must not redirect writes
 
@@ -70,7 +71,7 @@ class PosixDisk:
         self._directory = directory
         self._appending: dict[str, _Appended] = {}
         self._unlisted: set[str] = set()  # files whose directory entry is not durable yet
-        self._seen: set[str] = set()  # files that ``lost`` has found
+        self._is_gone: dict[str, bool] = {}  # for each file that ``lost`` has ever found
         self._lock: int | None = None
         # Open from the start, so that no write fails because all descriptors are in use.
         self._listing: int | None = self._open_listing()
@@ -139,12 +140,11 @@ class PosixDisk:
     def _is_lost(self, name: str) -> bool:
         try:
             found = (self._directory / name).stat()
-            self._seen.add(name)
-            return name in self._appending and not self._appending[name].is_file(found)
-        except (FileNotFoundError, NotADirectoryError, PermissionError):
-            return name in self._seen
-        except OSError:  # a failing disk or mount proves no loss, and the next write reports it
-            return False
+            self._is_gone[name] = name in self._appending and not self._appending[name].is_file(found)
+        except OSError as exc:
+            if exc.errno in _NOT_FOUND and name in self._is_gone:  # another error proves nothing
+                self._is_gone[name] = True
+        return self._is_gone.get(name, False)
 
     def lock(self) -> None:
         """Lock the directory until ``close``; BlockingIOError if another process holds it."""

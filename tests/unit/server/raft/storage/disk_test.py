@@ -184,10 +184,12 @@ class TestLostFiles:
         shutil.copytree((tmp_path / "data").rename(tmp_path / "moved"), tmp_path / "data")
         assert disk.lost(self.NAMES) == ("log",)
 
-    def test_a_look_that_fails_otherwise_proves_no_loss(self, disk, tmp_path):
+    def test_a_look_that_fails_otherwise_keeps_the_last_result(self, disk, tmp_path):
+        (tmp_path / "data/marker").unlink()
+        assert disk.lost(self.NAMES) == ("marker",)
         (tmp_path / "data").rename(tmp_path / "moved")
         (tmp_path / "data").symlink_to("data")
-        assert disk.lost(self.NAMES) == ()
+        assert disk.lost(self.NAMES) == ("marker",)
 
     def test_a_log_that_was_emptied_is_lost(self, disk, tmp_path):
         (tmp_path / "data/log").write_bytes(b"")
