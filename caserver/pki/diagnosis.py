@@ -218,9 +218,12 @@ def _strict_check(name: str, root: Root, fault: str, now: datetime) -> Check:
 
 
 def check_certificate(
-    pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None, server_name: str = ""
+    pem: str, bundle: TrustBundle, now: datetime, *, key: Secret | None = None, server_name: str = "", host: str = ""
 ) -> list[Check]:
-    """Check a leaf with its chain, as a service presents it, its private key, and the name that its clients use."""
+    """Check a leaf with its chain, as a service presents it, its private key, and the name that its clients verify.
+
+    ``host`` stands in for a missing ``server_name``, unless the leaf has no names: then its clients go by its SPIFFE ID.
+    """
     try:
         given = [load_certificate(block) for block in certificates(pem)]
     except WrongForm as exc:
@@ -237,7 +240,8 @@ def check_certificate(
         service = parse_service_uri(uri_sans(leaf)[0]).service
         renewal = f"get a new leaf, and let the service load it. {_BY_HAND} {_GET_LEAF} {last_argument(service)}"
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
-        checks += [*check_service_names([service]), *_check_server_name(leaf, server_name)]
+        verified = server_name or (host if host_names(leaf) else "")
+        checks += [*check_service_names([service]), *_check_server_name(leaf, verified)]
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
 
 
@@ -276,11 +280,10 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
 
 
 def _check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
-    """Warn if the leaf has names, but not this one. Clients of a leaf without names go by its SPIFFE ID."""
     name, names = server_name.lower().removesuffix("."), host_names(leaf)
     with suppress(ValueError):
         name = str(ip_address(name))
-    if not (name and names) or name in names:
+    if not name or name in names:
         return []
     remedy = "if clients use another name, give it in -server-name; otherwise see: caserver help names"
     return [Check("server name", f"clients that verify {name} reject the leaf", remedy, is_warning=True)]

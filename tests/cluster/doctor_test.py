@@ -117,6 +117,17 @@ def test_the_address_of_a_service_is_not_taken_for_the_name_that_clients_use(clu
         assert "WARN  server name  clients that verify 127.0.0.1" in capsys.readouterr().out
 
 
+def test_a_leaf_without_names_lacks_the_name_that_clients_verify(cluster, root, capsys):
+    leader = cluster.leader()
+    leaf = leader.get("/v1/agent/connect/ca/leaf/nameless").json()
+
+    with serving(reading, presenting(leaf, root)) as url:
+        command = ["doctor", f"-http-addr={leader.url}", f"-tls={url.removeprefix('https://')}"]
+        assert main([*command, "-server-name=db.example.org"], {}) == 0
+
+    assert "WARN  server name  clients that verify db.example.org" in capsys.readouterr().out
+
+
 def test_the_certificate_of_another_site_points_to_the_name_of_the_service(cluster, root, capsys):
     other = Host("site").identities.leaves["site"]
 

@@ -107,7 +107,9 @@ def _check_service(
     chain, request, error = _connect(parsed, probe, own, key)
     if error is not None and not chain:
         return [_check_failure(error, address, has_mldsa_root=has_mldsa_root)]
-    checks = diagnosis.check_certificate(chain, bundle, now, server_name=_verified_name(parsed))
+    checks = diagnosis.check_certificate(
+        chain, bundle, now, server_name=parsed.text("server-name"), host=_dns_name(parsed)
+    )
     if checks[0].remedy and not parsed.text("server-name"):  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
@@ -148,13 +150,13 @@ def _server_name(parsed: Parsed) -> str:
     return parsed.text("server-name") or parsed.text("tls").rpartition(":")[0].strip("[]")
 
 
-def _verified_name(parsed: Parsed) -> str:
-    """Return the name that clients verify; empty if -tls has only an address, which says nothing about them."""
+def _dns_name(parsed: Parsed) -> str:
+    """Return the name in -tls; empty for an address or localhost, which say nothing about the clients."""
     name = _server_name(parsed)
     with suppress(ValueError):
         ip_address(name)
-        return parsed.text("server-name")
-    return parsed.text("server-name") if name == "localhost" else name
+        return ""
+    return "" if name == "localhost" else name
 
 
 def _probe(parsed: Parsed) -> Probe:

@@ -280,4 +280,4 @@ def test_the_names_of_a_leaf_are_shown_and_compared_with_the_one_that_clients_us
 
 
 def test_a_leaf_without_names_needs_no_server_name():
-    assert not any(each.remedy for each in check_certificate(LEAF + CROSSED, ROTATED, NOW, server_name="web"))
+    assert not any(each.remedy for each in check_certificate(LEAF + CROSSED, ROTATED, NOW, host="web"))
