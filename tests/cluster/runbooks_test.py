@@ -144,7 +144,10 @@ def test_the_guides_alone_rotate_back_up_and_restore_with_new_folders(servers, t
     init, install, finish, end_tokens = commands_of("guides/restore.md#restore-into-a-new-cluster")
     first.run(re.sub(r"10\.0\.[01]\.", "127.0.0.", "\n".join(init)))
     start(servers, first.home / "cluster", install)
+    kept = first.home / "cluster/ca1/data/raft.log"  # as if a server ran in its folder
+    kept.touch()
     first.type(*finish)
+    assert list(first.home.glob("cluster/*/data/*")) == [kept]
 
     for folder in ("cluster", "lost"):  # each has its own management token
         assert first.run(f". {folder}/admin.env; caserver tokens > /dev/null; {ROOTS} -format=pem") == before
