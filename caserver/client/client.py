@@ -11,12 +11,14 @@ import ssl
 from base64 import b64encode
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from errno import ENOENT
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.client.failures import (
+    PRINT_CA,
     ClientError,
     ConnectionCode,
     ConnectionFailed,
@@ -569,7 +571,9 @@ def _tls_files(settings: ClientSettings) -> _TLSFiles:
         own = read_certificates(cert) if cert else None, read_key(key) if key else None
         cas = (*settings.ca_pems, *read_authorities(settings.ca_file, settings.ca_path)) if settings.verify else ()
     except Unreadable as exc:
-        raise ClientError(f"cannot set up TLS: {exc.problem}", exc.remedy) from exc
+        is_ca_lost = exc.errno == ENOENT and exc.filename == str(settings.ca_file)
+        remedy = f"{exc.remedy}; {PRINT_CA}" if is_ca_lost else exc.remedy
+        raise ClientError(f"cannot set up TLS: {exc.problem}", remedy) from exc
     except ValueError as exc:  # an impossible path
         raise ClientError(f"cannot set up TLS: {exc}", "check the CA, certificate and key files") from exc
     return *own, cas

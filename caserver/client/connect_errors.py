@@ -7,7 +7,7 @@ import ssl
 import time
 from typing import NamedTuple
 
-from caserver.client.failures import ConnectionCode
+from caserver.client.failures import PRINT_CA, ConnectionCode
 from caserver.client.tunnel import Route, dial_failure, dial_reason
 from caserver.common.net.tls_errors import NOT_TLS
 
@@ -84,7 +84,7 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names"
     return (
         "name the CA that signed the server's certificate with -ca-file or CASERVER_CACERT; "
-        "with tls.auto, `caserver cluster https-ca` on a server prints it; "
+        f"{PRINT_CA}; "
         "if you have named that CA, check that the port is that of the HTTPS API (ports.https), not one between the servers"
     )
 

@@ -10,6 +10,8 @@ from typing import Any
 from caserver.common.former_sentences.errors import code_of_answer
 from caserver.errors import ErrorCode, known_code
 
+PRINT_CA = "with tls.auto, `caserver cluster https-ca` on a server prints it"
+
 
 class ConnectionCode(StrEnum):
     """Why there was no answer."""

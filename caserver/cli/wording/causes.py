@@ -40,6 +40,7 @@ _REFUSALS = {
     ),
     ErrorCode.UNKNOWN_TOKEN: (
         "the servers do not know your token\nThe token was deleted, has expired, or belongs to another cluster. "
+        "Or you have sent its accessor ID instead of its secret. "
         "If you have no other token, see: caserver help lost-token"
     ),
     ErrorCode.TOKEN_REQUIRED: (

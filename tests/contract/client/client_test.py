@@ -194,8 +194,10 @@ def test_https_to_a_plain_http_server_is_a_tls_error(server: Scripted) -> None:
 
 
 def test_a_missing_ca_file_is_a_client_error(tmp_path: Path) -> None:
-    with pytest.raises(ClientError, match="cannot set up TLS"):
+    with pytest.raises(ClientError, match="cannot set up TLS") as caught:
         Client(ClientSettings(address="https://127.0.0.1:1", ca_file=tmp_path / "none.pem")).call("GET", ROOTS)
+
+    assert "caserver cluster https-ca" in caught.value.remedy
 
 
 def test_a_tls_error_about_a_damaged_certificate_has_the_cause() -> None:
