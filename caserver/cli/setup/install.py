@@ -100,7 +100,8 @@ def _installed_text(folder: Path, config: AgentConfig) -> str:
             f"{config.data_dir} has data, so this server has run in place. To keep its CA, stop it and move the data to "
             f"{DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
         )
-    if further := sorted({each.name for each in folder.iterdir()} - {"agent.hcl", "cluster_secret", backup and "data"}):
+    contents = {each.name for each in folder.iterdir() if not each.is_dir() or any(each.iterdir())}
+    if further := sorted(contents - {"agent.hcl", "cluster_secret", backup and "data"}):
         remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
         raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
     for name, path in _LAYOUT.items():

@@ -186,6 +186,22 @@ def test_a_folder_with_a_backup_starts_beside_older_backups_and_only_once(system
     assert "because /var/lib/caserver has data" in capsys.readouterr().err
 
 
+def test_a_folder_whose_backup_was_deleted_is_installed(system, folder):
+    (folder / "data").mkdir()
+
+    system.server(folder)
+
+    assert system.events == ["start"]
+
+
+def test_data_that_the_settings_do_not_name_is_not_left_behind(system, folder):
+    edit(folder / "agent.hcl", "${dir}/data", "/var/lib/caserver")
+    system.write(folder / "data/node.json", "{}")
+
+    with pytest.raises(CommandFailed, match="does not copy: data"):
+        system.server(folder)
+
+
 def test_a_port_that_the_unit_cannot_open_is_named_before_the_first_step(system, folder, capsys):
     edit(folder / "agent.hcl", "https = 8501", "https = 443")
 
