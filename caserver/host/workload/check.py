@@ -17,6 +17,7 @@ With ``-once``, a program that does not run is accepted, the command is repeated
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from functools import partial
@@ -129,7 +130,8 @@ class Check:
         self._is_loading, self._changed = True, asyncio.Event()
         self._former: list[Given] = []
         self._due_at = -inf  # monotonic
-        self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+        self._reloads, self._repeat_at = Backoff(*RETRY), -inf
+        self._restarts: Counter[bool] = Counter()  # by whether the program has shown another service
         self._after_greeting = Backoff(_FAILING, _DAILY)  # a new identity does not reset it
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
@@ -177,7 +179,7 @@ class Check:
         if (given, is_loading) == (self._given, self._is_loading):
             return
         if given != self._given:
-            self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, 0
+            self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, Counter()
             if self._given is not None:
                 self._remember(self._given)
         self._given, self._is_loading = given, is_loading
@@ -273,15 +275,16 @@ class Check:
             return
         self._repeat_at = now + self._reloads.next()
         lacks_roots = seen.has_roots is False and not seen.is_other_service
-        if lacks_roots and workload.roots_command and self._restarts < _RESTARTS_MAX:
-            self._restarts += 1
+        may_restart = self._restarts[seen.is_other_service] < _RESTARTS_MAX
+        if lacks_roots and workload.roots_command and may_restart:
+            self._restarts[seen.is_other_service] += 1
             self._repeat(workload.roots_command, self.chain)
         elif workload.command and not (has_leaf and workload.roots_command):
             # With spread it restarts the program, and endless waits for its turn would hide the failure.
             if workload.spread or seen.is_other_service:
-                if self._restarts >= _RESTARTS_MAX:
+                if not may_restart:
                     return
-                self._restarts += 1
+                self._restarts[seen.is_other_service] += 1
             self._repeat(workload.command, self.chain)
 
     def _log_change(self, given: Given, seen: _Sight) -> None:

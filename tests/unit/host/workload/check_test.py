@@ -20,7 +20,7 @@ from tests.testkit.builders import mesh
 from tests.testkit.builders.certificate_request import asking_for
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.doubles.identities import Host
-from tests.testkit.host.effect_rig import CHECK, RELOAD, Rig
+from tests.testkit.host.effect_rig import CHECK, RELOAD, RESTART, Rig
 
 NAMES = ("*.shop.test", "api.example.test", "web.mesh.internal")
 ASKED = ["api.example.test", "web.mesh.internal", "caserver-check.shop.test", None]
@@ -123,6 +123,19 @@ async def test_the_leaf_of_another_service_is_named_and_causes_only_a_few_reload
     (line,) = [line for line in logs if "presents" in line]
     assert (line["presents"].rpartition("/")[2], line["check"], len(rig.ran)) == ("db", "127.0.0.1:8443", 4)
     assert "correct check" in line["remedy"]
+
+
+async def test_reloads_for_another_service_leave_the_restarts_for_the_roots(rig):
+    async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
+        serve_only(rig, [], other_certificate())
+        rig.ignores = True
+        assert (await rig.after(1200, rig.rotate))[3] == Obstacle.NOT_LOADED
+
+        rig.ignores = False
+        rig.load(roots=False)
+        serve_only(rig, ASKED, None)
+
+        assert (await rig.after(3600))[3] is None
 
 
 @pytest.mark.parametrize("error", OTHER_PROTOCOLS)
