@@ -34,11 +34,13 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     if not keyless_host:
         return invitation(services, f"-out={file}", to="invite it (add its former -host-name, -dns and -ip)").then(use)
     names = run("hosts read", f"-id={keyless_host}", to="see the names of the former host")
-    with_names = "invite the machine again (add a new -host-name, and -shared with the former -dns and -ip)"
-    deletion = run(
-        "hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key, unless this machine is a clone"
+    with_names = "invite the machine again (add a new -host-name, and any former -dns and -ip together with -shared)"
+    deletion = run("hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key")
+    replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use).then(deletion)
+    new_host = invitation(services, f"-out={file}").then(outside("use the join file in the same way"))
+    return replacement.given("if this machine is not a clone").otherwise(
+        new_host, "if it is a clone or its host is already deleted"
     )
-    return names.then(invitation(services, f"-out={file}", to=with_names)).then(use).then(deletion)
 
 
 def end_shared_key(

@@ -60,26 +60,43 @@ async def test_a_copied_key_ends_also_if_the_copy_has_joined_again(place, tmp_pa
     assert new.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
 
 
-@pytest.mark.parametrize("is_emptied", [False, True])
-async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(place, tmp_path, is_emptied):
-    machine = await joined(place, tmp_path / "a", "db-1", "-dns=db.example.org")
+async def ways_without_a_key(machine, *, is_emptied=False):
     key = machine.state / "host.key"
     key.write_text("") if is_emptied else key.unlink()
     with pytest.raises(ClientError, match="neither a key") as caught:
         await log_in(machine)
-    (way,) = of_failure(str(caught.value), lambda _: False).ways
+    return of_failure(str(caught.value), lambda _: False).ways
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+@pytest.mark.parametrize("names", ["", "-dns=db.example.org"])
+async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(place, tmp_path, names, is_emptied):
+    machine = await joined(place, tmp_path / "a", "db-1", names)
+    way, _ = await ways_without_a_key(machine, is_emptied=is_emptied)
     look, invite, install, delete = way.steps
 
-    assert "db.example.org" in await place.run(look.command)
-    assert "a new -host-name, and -shared with the former -dns" in invite.text
-    await place.run(f"{invite.command} -host-name=db-2 -shared -dns=db.example.org")
+    assert ("db.example.org" in await place.run(look.command)) == bool(names)
+    assert "a new -host-name, and any former -dns and -ip together with -shared" in invite.text
+    await place.run(f"{invite.command} -host-name=db-2 {names and f'{names} -shared'}")
     assert "`caserver install -join-file=db.join -service=db`" in install.text
     await machine.join(read_join(Path("db.join")), services=["db"])
     await place.run(delete.command)
 
     assert await log_in(machine)
     (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
-    assert after["DNSNames"] == ["db=db.example.org"]
+    assert after.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
+
+
+async def test_a_machine_without_a_key_whose_host_is_deleted_only_joins_again(place, tmp_path):
+    machine = await joined(place, tmp_path / "a", "db-1")
+    await place.run("caserver hosts delete db-1 -rejoin")
+    _, way = await ways_without_a_key(machine)
+    invite, _ = way.steps
+
+    await place.run(invite.command)
+    await machine.join(read_join(Path("db.join")), services=["db"])
+
+    assert await log_in(machine)
 
 
 async def test_a_host_with_a_key_is_not_told_to_delete_itself(place, tmp_path):
