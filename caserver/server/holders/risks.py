@@ -99,9 +99,8 @@ class _Outlook:
             return
         # An agent that has just started reports a failed order before it knows the roots of its program.
         is_failing = report.obstacle in FAILURES and now >= report.pending_until
-        is_new = report.obstacle != Obstacle.NOT_LOADED and self._is_new(
-            host_id
-        )  # a program may be older than its host
+        # A program may be older than its host.
+        is_new = report.obstacle != Obstacle.NOT_LOADED and self._is_new(host_id)
         if not report.roots and is_failing and self._may_have_withdrawn_leaves and not is_new:
             has_wrong_roots = report.obstacle == Obstacle.NOT_LOADED and goal.has_leaf(report)
             yield Risk(now, MAY_REFUSE_PEERS if has_wrong_roots else MAY_TRUST_WITHDRAWN)
