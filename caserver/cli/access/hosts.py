@@ -235,7 +235,7 @@ COMMANDS = (
         *_SELECT,
         Flag(
             "rejoin",
-            "Bar neither the machine nor the name, as after the machine has lost its key. It then joins again with its JWT, or "
+            "Bar neither the machine nor the name, as after the machine was installed anew. It then joins again with its JWT, or "
             "after `invite -ensure`.",
             Takes.NOTHING,
         ),

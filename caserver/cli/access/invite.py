@@ -186,7 +186,8 @@ def _show_joined(acl: ACL, answer: InvitationAnswer) -> None:
         outcome = f"It now has: {granted}." if answer["Changed"] else "Nothing has changed."
         complain(
             f"{name} has joined, so it needs no join string. {outcome}\n"
-            f"If its machine has lost its key, first run: {with_own_flags(f'caserver hosts delete -name={name} -rejoin')}"
+            "If its agent reports a lost key, follow the advice in the log of that agent.\n"
+            f"If its machine was installed anew, first run: {with_own_flags(f'caserver hosts delete -name={name} -rejoin')}"
         )
 
 

@@ -137,7 +137,7 @@ async def test_a_sealed_secret_that_no_longer_opens(tmp_path):
 
 async def test_a_host_that_was_installed_anew_gets_its_name_back(place):
     await place.fleet.host("db-1", "db")
-    operator = Operator(place, facts=["lost its key|installed anew|re-?imaged"])
+    operator = Operator(place, facts=["installed anew"])
 
     await operator.achieve("caserver invite db-1 -service=db -out=db-1.join")
 

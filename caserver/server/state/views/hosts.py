@@ -50,7 +50,7 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
         )
     if others := sorted(each.id for each in acl.hosts_named(name) if each.id != host_id):
         free = run("hosts delete -rejoin", others[0], to="free the name")  # without -rejoin, it would stay barred
-        remedy = outside("choose another name").otherwise(free, "if that host is gone or has lost its key")
+        remedy = outside("choose another name").otherwise(free, "if that host is gone or was installed anew")
         raise Conflict(f'a host or join token has the name "{name}" already').with_remedy(remedy)
 
 
