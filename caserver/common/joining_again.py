@@ -37,7 +37,8 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     with_names = "invite the machine again (add a new -host-name, and any former -dns and -ip together with -shared)"
     deletion = run("hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key")
     replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use).then(deletion)
-    new_host = invitation(services, f"-out={file}").then(outside("use the join file in the same way"))
+    anew = "invite it (add the former -host-name, -dns and -ip, but not for a clone)"
+    new_host = invitation(services, f"-out={file}", to=anew).then(outside("use the join file in the same way"))
     return replacement.given("if this machine is not a clone").otherwise(
         new_host, "if it is a clone or its host is already deleted"
     )

@@ -14,6 +14,7 @@ from caserver.client.runtime import Runtime
 from caserver.host.workload import join_attempts
 from caserver.host.workload.access import credentials_of
 from caserver.host.workload.join_attempts import explained, rejoin_remedy
+from caserver.host.workload.joining import former_host
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import Reason
@@ -60,19 +61,20 @@ async def test_a_copied_key_ends_also_if_the_copy_has_joined_again(place, tmp_pa
     assert new.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
 
 
-async def ways_without_a_key(machine, *, is_emptied=False):
+async def way_without_a_key(machine, fact, *, is_emptied=False):
     key = machine.state / "host.key"
     key.write_text("") if is_emptied else key.unlink()
     with pytest.raises(ClientError, match="neither a key") as caught:
         await log_in(machine)
-    return of_failure(str(caught.value), lambda _: False).ways
+    (way,) = (each for each in of_failure(str(caught.value), lambda _: False).ways if fact in each.condition)
+    return way
 
 
 @pytest.mark.parametrize("is_emptied", [False, True])
 @pytest.mark.parametrize("names", ["", "-dns=db.example.org"])
 async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(place, tmp_path, names, is_emptied):
     machine = await joined(place, tmp_path / "a", "db-1", names)
-    way, _ = await ways_without_a_key(machine, is_emptied=is_emptied)
+    way = await way_without_a_key(machine, "is not a clone", is_emptied=is_emptied)
     look, invite, install, delete = way.steps
 
     assert ("db.example.org" in await place.run(look.command)) == bool(names)
@@ -87,16 +89,51 @@ async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(p
     assert after.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
 
 
-async def test_a_machine_without_a_key_whose_host_is_deleted_only_joins_again(place, tmp_path):
-    machine = await joined(place, tmp_path / "a", "db-1")
+async def test_a_machine_without_a_key_whose_host_is_deleted_joins_with_its_former_names(place, tmp_path):
+    machine = await joined(place, tmp_path / "a", "db-1", "-dns=db.example.org")
     await place.run("caserver hosts delete db-1 -rejoin")
-    _, way = await ways_without_a_key(machine)
-    invite, _ = way.steps
+    invite, _ = (await way_without_a_key(machine, "already deleted")).steps
 
-    await place.run(invite.command)
+    assert "add the former -host-name, -dns and -ip" in invite.text
+    await place.run(f"{invite.command} -host-name=db-1 -dns=db.example.org")
     await machine.join(read_join(Path("db.join")), services=["db"])
 
     assert await log_in(machine)
+    (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
+    assert (after["Name"], after["DNSNames"]) == ("db-1", ["db=db.example.org"])
+
+
+async def test_a_clone_without_a_key_leaves_the_original_alone(place, tmp_path):
+    original, clone = await joined(place, tmp_path / "a", "db-1"), Machine(place.world, tmp_path / "b")
+    shutil.copytree(original.state, clone.state)
+    invite, _ = (await way_without_a_key(clone, "is a clone")).steps
+
+    await place.run(invite.command)
+    await clone.join(read_join(Path("db.join")), services=["db"])
+
+    assert await log_in(clone)
+    assert await log_in(original)
+
+
+async def test_the_hint_after_a_new_join_does_not_bar_the_former_name(place, tmp_path):
+    machine = await joined(place, tmp_path / "a", "db-1")
+    await joined(place, machine.directory, "db-2")
+
+    await place.run("caserver " + former_host(machine.state).rpartition("caserver ")[2])
+
+    await place.run("caserver hosts update db-2 -new-name=db-1")
+    await place.run("caserver invite db-1 -ensure -service=db")
+
+
+@pytest.mark.parametrize("flags", ["-out=again.join", "-ensure"])
+async def test_invite_advises_a_deletion_only_where_no_program_still_runs(place, tmp_path, flags):
+    await joined(place, tmp_path / "a", "db-1")
+
+    said = " ".join((await place.type(f"invite db-1 -service=db {flags}".split())).text.split())
+
+    condition = said[: said.index("hosts delete")]
+    assert "was installed anew" in condition
+    assert "has lost its key" not in condition  # no revocation waits for the programs of a deleted host
 
 
 async def test_a_host_with_a_key_is_not_told_to_delete_itself(place, tmp_path):
