@@ -55,7 +55,8 @@ _SOON = (0.25, 1.0)  # seconds until the first and the last repetition within th
 _FAILING, _ROUTINE = 3.0, 30.0  # seconds between two looks afterwards
 _SELDOM = 300.0  # the longest pause at a program with another protocol, which logs each look as an error
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
-_RESTARTS_MAX = 3  # for one identity; each ends the program's connections, and a wrong path needs another repair
+# For one identity, and counted separately for the leaf of another service.
+_RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs another repair
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 _REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
