@@ -177,7 +177,7 @@ def host_key(file: Path, entropy: Entropy) -> ec.EllipticCurvePrivateKey:
 
 def former_host_hint(host: str = "") -> str:
     """Tell the operator what to do after a machine has joined again. Only they know whether it is a clone."""
-    deletion = run("hosts delete -rejoin", f"-id={host}") if host else "delete it with `caserver hosts delete -rejoin`"
+    deletion = run("hosts delete", f"-id={host}") if host else "delete it with `caserver hosts delete`"
     return (
         "a join does not delete the former host, because this machine may be a copy. "
         f"If it still exists and no other machine uses it, {deletion}"

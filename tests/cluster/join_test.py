@@ -258,7 +258,7 @@ def test_a_clone_that_joins_keeps_no_key_of_the_original(single, tmp_path):
         copied = read_state(clone / "state/state").leaves["web"].key
         assert join(invited(single, tmp_path / "clone.join", "-service=db"), clone / "state")  # as ``install`` does
 
-        assert joining.former_host(clone / "state").endswith(f"hosts delete -rejoin -id={original}")
+        assert joining.former_host(clone / "state").endswith(f"hosts delete -id={original}")
         with host(clone):
             wait_for("a new key", lambda: read_state(clone / "state/state").leaves["web"].key != copied or None)
             follows(single, first, clone)
@@ -371,7 +371,7 @@ def test_a_running_agent_repeats_a_join_that_found_no_server(tmp_path):
             wait_for("a failed attempt", lambda: "cannot join yet" in agent.log or None)
             started(cluster)
 
-            wait_for("the join", lambda: f"hosts delete -rejoin -id={former}" in agent.log or None)
+            wait_for("the join", lambda: f"hosts delete -id={former}" in agent.log or None)
             follows(cluster, tmp_path / "host")
 
 

@@ -148,6 +148,18 @@ async def test_a_host_with_a_join_string_moves_to_its_machine_and_keeps_working_
     assert former in joining.former_host(machine.state)
 
 
+async def test_the_hint_after_a_move_to_a_join_string_keeps_a_copied_jwt_out(world, machine, tmp_path):
+    former, copy = joining.host_id(machine.state), Instance(world, tmp_path / "copy")
+    copy.jwt.write_text(machine.jwt.read_text())
+    await world.clock.advance(2)
+    await machine.join(await invitation(world))
+
+    read(await delete(world, f"host/{former}" + "?rejoin" * ("-rejoin" in joining.former_host(machine.state))))
+
+    with pytest.raises(ClientError, match="has barred cloud-vm-1"):
+        await copy.join(STRING)
+
+
 async def test_a_machine_without_its_key_is_told_the_remedy_and_returns_by_itself(world, machine):
     (machine.state / "host.key").unlink()
     login = machine.start()
