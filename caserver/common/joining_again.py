@@ -21,8 +21,8 @@ def _installation(file: str, service: str) -> str:
 def join_again(services: Sequence[str], join_file: Path | None, keyless_host: str | None = None) -> Remedy:
     """Return how the machine of an agent joins again. ``join_file`` is the setting of that agent.
 
-    ``keyless_host`` is the ID of its host, if the key is lost. The deletion comes last, because no revocation waits for a
-    deleted host.
+    ``keyless_host`` is the ID of its host, if the key is lost. The deletion follows the join, because no revocation waits
+    for a deleted host.
     """
     file = f"{services[0]}.join".lstrip("-")
     use = outside(
@@ -36,7 +36,9 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     names = run("hosts read", f"-id={keyless_host}", to="see the names of the former host")
     with_names = "invite the machine again (add a new -host-name, and any former -dns and -ip together with -shared)"
     deletion = run("hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key")
-    replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use).then(deletion)
+    renaming = outside("give the new host the former name, if it had one, with -new-name of `caserver hosts update`")
+    replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use)
+    replacement = replacement.then(deletion).then(renaming)
     anew = "invite it (add the former -host-name, -dns and -ip, but not for a clone)"
     new_host = invitation(services, f"-out={file}", to=anew).then(outside("use the join file in the same way"))
     return replacement.given("if this machine is not a clone").otherwise(

@@ -14,7 +14,6 @@ from caserver.client.runtime import Runtime
 from caserver.host.workload import join_attempts
 from caserver.host.workload.access import credentials_of
 from caserver.host.workload.join_attempts import explained, rejoin_remedy
-from caserver.host.workload.joining import former_host
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import Reason
@@ -75,7 +74,7 @@ async def way_without_a_key(machine, fact, *, is_emptied=False):
 async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(place, tmp_path, names, is_emptied):
     machine = await joined(place, tmp_path / "a", "db-1", names)
     way = await way_without_a_key(machine, "is not a clone", is_emptied=is_emptied)
-    look, invite, install, delete = way.steps
+    look, invite, install, delete, rename = way.steps
 
     assert ("db.example.org" in await place.run(look.command)) == bool(names)
     assert "a new -host-name, and any former -dns and -ip together with -shared" in invite.text
@@ -83,7 +82,10 @@ async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(p
     assert "`caserver install -join-file=db.join -service=db`" in install.text
     await machine.join(read_join(Path("db.join")), services=["db"])
     await place.run(delete.command)
+    assert "-new-name of `caserver hosts update`" in rename.text
+    await place.run("caserver hosts update db-2 -new-name=db-1")
 
+    assert "Nothing has changed" in await place.run(f"caserver invite db-1 -service=db -ensure {names}")
     assert await log_in(machine)
     (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
     assert after.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
@@ -113,16 +115,6 @@ async def test_a_clone_without_a_key_leaves_the_original_alone(place, tmp_path):
 
     assert await log_in(clone)
     assert await log_in(original)
-
-
-async def test_the_hint_after_a_new_join_does_not_bar_the_former_name(place, tmp_path):
-    machine = await joined(place, tmp_path / "a", "db-1")
-    await joined(place, machine.directory, "db-2")
-
-    await place.run("caserver " + former_host(machine.state).rpartition("caserver ")[2])
-
-    await place.run("caserver hosts update db-2 -new-name=db-1")
-    await place.run("caserver invite db-1 -ensure -service=db")
 
 
 @pytest.mark.parametrize("flags", ["-out=again.join", "-ensure"])
