@@ -58,6 +58,12 @@ def _labels(state: CAState) -> set[str]:
     return {name.label for name, _ in named_keys(state)} | ({changing.label} if changing else set())
 
 
+def _being_adopted(state: CAState) -> set[str]:
+    """Return the label that the running change wants to adopt. If that change fails, the key stays what it was."""
+    changing = state.change and state.change.configuration.key_name
+    return {changing.label} if changing and not changing.made else set()
+
+
 class Hsm:
     """One token for all servers. It outlives every process."""
 
@@ -116,7 +122,7 @@ class Hsm:
         if (labels := _labels(state)) != _labels(before):
             self._note(f"token: the state names {sorted(labels)}")
         self._named |= labels
-        self._dropped -= labels
+        self._dropped -= labels - _being_adopted(state)
         self._adopted |= {name.label for name, _ in named_keys(state) if not name.made}
         if doomed := {each.destroys.label for each in state.cleanups if each.destroys} & labels:
             self._witness.fail(f"the state uses {sorted(doomed)}, which a cleanup destroys")
