@@ -95,11 +95,12 @@ def keyring_status(state: CAState, leadership: Leadership) -> KeyringStatus:
     for name, value in sorted(sealed_values(state).items()):
         sealed.setdefault(sealed_key_id(value), []).append(name)
     mentioned = [key for report in nodes.values() if report is not None for key in (*report.held, *report.stored)]
-    keys = dict.fromkeys([*mentioned, *sealed])
-    return KeyringStatus(
-        nodes=nodes,
-        keys=tuple(KeyVerdict(key, tuple(sealed.get(key, ())), _needed(key, sealed, nodes)) for key in keys),
+    in_state = keys_in_state(state)  # the reports lag behind the state by a second
+    verdicts = (
+        KeyVerdict(key, tuple(sealed.get(key, ())), _needed(key, sealed, in_state, nodes))
+        for key in dict.fromkeys([*mentioned, *sealed])
     )
+    return KeyringStatus(nodes=nodes, keys=tuple(verdicts))
 
 
 def change_fault(state: CAState, leadership: Leadership, held: Sequence[str], wanted: Sequence[str]) -> str:
@@ -242,10 +243,14 @@ def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:
     return f"start or remove {', '.join(silent)}, whose keys are unknown" if silent else ""
 
 
-def _needed(key: str, sealed: Mapping[str, list[str]], nodes: Mapping[str, KeyReport | None]) -> tuple[str, ...]:
+def _needed(
+    key: str, sealed: Mapping[str, list[str]], in_state: frozenset[str], nodes: Mapping[str, KeyReport | None]
+) -> tuple[str, ...]:
     found = []
     if key in sealed:
         found.append(f"it seals {len(sealed[key])} stored secrets")
+    elif key in in_state:
+        found.append("a restore in progress uses it")
     for name, report in nodes.items():
         if report is None:
             found.append(f"{name} has not announced its keys")

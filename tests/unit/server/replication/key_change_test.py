@@ -19,7 +19,7 @@ from caserver.server.replication.key_change import (
 )
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import Host
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, Restoring
 from caserver.server.state.stored.sealed import Sealed
 
 OLD, NEW = Keyring([b"o" * 32]), Keyring([b"n" * 32])
@@ -72,6 +72,15 @@ def test_a_key_that_seals_the_state_is_needed() -> None:
 
     assert needed(state, **new)[A] == ("it seals 1 stored secrets",)
     assert keyring_status(state, leadership(**new)).keys[1].seals == ("hmac",)
+
+
+def test_a_key_of_a_restore_in_progress_is_needed_before_any_server_reports_it() -> None:
+    restoring = Restoring(request_id="r", at=0, pieces=1, digest="", key_ids=(A,), tail="", state=CAState())
+    state = replace(CAState(), sealed_hmac_key=sealed(NEW), restoring=restoring)
+    new = {name: report(B, A, stored=(B,)) for name in ("n1", "n2", "n3")}
+
+    assert needed(state, **new)[A] == ("a restore in progress uses it",)
+    assert needed(replace(state, restoring=None), **new)[A] == ()
 
 
 def test_a_key_that_any_server_uses_is_needed() -> None:
