@@ -78,7 +78,7 @@ class Hsm:
         self.state = CAState()  # the latest committed one
         self._witness, self._note = witness, note
         self._secrets: list[bytes] = []  # the keys that the cluster has made, also destroyed ones
-        self._named: set[str] = set()  # by any committed state
+        self._named: set[str] = set()  # by any committed state, except for a planned adoption
         self._adopted: set[str] = set()  # by KeyLabel; the cluster may have made them
         self._dropped: set[str] = set()  # by a restore
         self._needed: set[str] = set()  # by a copy, whose backup was restored
@@ -121,8 +121,9 @@ class Hsm:
                 self._needed |= _labels(state)
         if (labels := _labels(state)) != _labels(before):
             self._note(f"token: the state names {sorted(labels)}")
-        self._named |= labels
-        self._dropped -= labels - _being_adopted(state)
+        settled = labels - _being_adopted(state)
+        self._named |= settled
+        self._dropped -= settled
         self._adopted |= {name.label for name, _ in named_keys(state) if not name.made}
         if doomed := {each.destroys.label for each in state.cleanups if each.destroys} & labels:
             self._witness.fail(f"the state uses {sorted(doomed)}, which a cleanup destroys")
