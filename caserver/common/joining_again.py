@@ -34,9 +34,16 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     if not keyless_host:
         return invitation(services, f"-out={file}", to="invite it (add its former -host-name, -dns and -ip)").then(use)
     names = run("hosts read", f"-id={keyless_host}", to="see the names of the former host")
-    with_names = "invite the machine again (add a new -host-name, and any former -dns and -ip together with -shared)"
-    deletion = run("hosts delete -rejoin", f"-id={keyless_host}", to="invalidate the lost key")
-    renaming = outside("give the new host the former name, if it had one, with -new-name of `caserver hosts update`")
+    with_names = (
+        "invite the machine again (add a temporary -host-name that no other machine will need, "
+        "and any former -dns and -ip together with -shared)"
+    )
+    # The join prints the same deletion. It bars the name, so that no automation invites a revoked machine under that name.
+    deletion = run("hosts delete", f"-id={keyless_host}", to="invalidate the lost key")
+    renaming = outside(
+        "if the former host had a name, allow that name again with `caserver readmit`, "
+        "and give it to the new host with -new-name of `caserver hosts update`"
+    )
     replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use)
     replacement = replacement.then(deletion).then(renaming)
     anew = "invite it (add the former -host-name, -dns and -ip, but not for a clone)"

@@ -14,6 +14,7 @@ from caserver.client.runtime import Runtime
 from caserver.host.workload import join_attempts
 from caserver.host.workload.access import credentials_of
 from caserver.host.workload.join_attempts import explained, rejoin_remedy
+from caserver.host.workload.joining import former_host
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import Reason
@@ -77,12 +78,16 @@ async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(p
     look, invite, install, delete, rename = way.steps
 
     assert ("db.example.org" in await place.run(look.command)) == bool(names)
-    assert "a new -host-name, and any former -dns and -ip together with -shared" in invite.text
+    assert "a temporary -host-name" in invite.text
+    assert "any former -dns and -ip together with -shared" in invite.text
     await place.run(f"{invite.command} -host-name=db-2 {names and f'{names} -shared'}")
     assert "`caserver install -join-file=db.join -service=db`" in install.text
     await machine.join(read_join(Path("db.join")), services=["db"])
+    assert former_host(machine.state).endswith(delete.command)  # the operator types whichever is on the screen
     await place.run(delete.command)
+    assert "`caserver readmit`" in rename.text
     assert "-new-name of `caserver hosts update`" in rename.text
+    await place.run("caserver readmit db-1")
     await place.run("caserver hosts update db-2 -new-name=db-1")
 
     assert "Nothing has changed" in await place.run(f"caserver invite db-1 -service=db -ensure {names}")
