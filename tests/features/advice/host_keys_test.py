@@ -85,10 +85,9 @@ async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(p
     await machine.join(read_join(Path("db.join")), services=["db"])
     assert former_host(machine.state).endswith(delete.command)  # the operator types whichever is on the screen
     await place.run(delete.command)
-    assert "`caserver readmit`" in rename.text
-    assert "-new-name of `caserver hosts update`" in rename.text
-    await place.run("caserver readmit db-1")
+    assert rename.text.index("-new-name of `caserver hosts update`") < rename.text.index("`caserver readmit`")
     await place.run("caserver hosts update db-2 -new-name=db-1")
+    await place.run("caserver readmit db-1")
 
     assert "Nothing has changed" in await place.run(f"caserver invite db-1 -service=db -ensure {names}")
     assert await log_in(machine)
