@@ -48,6 +48,7 @@ def correct(cluster, node, secret):
     node.wipe()
     node.extra = ["-rejoin"] if advice[1] == "with" else []
     cluster.start(node)
+    cluster.wait_ready(node)  # until it has connected, the others rightly call it down
 
 
 def test_a_new_cluster_with_one_wrong_secret(tmp_path):
