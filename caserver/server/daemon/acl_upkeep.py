@@ -11,7 +11,6 @@ from __future__ import annotations
 import errno
 import re
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
 
 import structlog
@@ -31,7 +30,7 @@ from caserver.server.keys.bootstrap_secret import FILE, BootstrapSecret
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.acl import OfferACLMode
 from caserver.server.raft.ports import Leadership
-from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.disk import replace_file
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ACLMode
 from caserver.server.state.stored.model import CAState
@@ -162,5 +161,4 @@ class ACLUpkeep:
 
 
 def _write(data_dir: Path, secret: Secret) -> None:
-    with closing(PosixDisk(data_dir)) as disk:
-        disk.replace(FILE, f"{secret.reveal()}\n".encode())
+    replace_file(data_dir, FILE, f"{secret.reveal()}\n".encode())

@@ -6,7 +6,6 @@ more work. The history decides no access: it tells operators the next step.
 
 from __future__ import annotations
 
-from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -17,7 +16,7 @@ from caserver.common.environment import Clock, Workers, epoch_seconds
 from caserver.errors import InvalidConfig
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
-from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.disk import replace_file
 from caserver.server.replication.key_change import KeyHistory, change_fault
 from caserver.server.state.stored.model import CAState
 
@@ -89,5 +88,4 @@ def read_history(data_dir: Path) -> KeyHistory:
 
 
 def _write(data_dir: Path, history: KeyHistory) -> None:
-    with closing(PosixDisk(data_dir)) as disk:
-        disk.replace(HISTORY_FILE, msgspec.json.encode(history) + b"\n")
+    replace_file(data_dir, HISTORY_FILE, msgspec.json.encode(history) + b"\n")

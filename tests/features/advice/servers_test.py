@@ -213,7 +213,7 @@ async def test_without_a_majority_of_data_directories_the_state_is_saved_first(p
 def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path):
     _, node = others(place)
     shutil.rmtree(node.data_dir)
-    place.cluster.wait_for_log("files of the data directory are missing or changed", node)
+    place.cluster.wait_for_log('files="node.json, raft.log"', node)  # an earlier check may see only one file gone
     environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
 
     for command in ("backup", "restore"):  # each server compacts its log after a restore

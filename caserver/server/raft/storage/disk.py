@@ -14,7 +14,7 @@ import fcntl
 import os
 import stat
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 from msgspec import Struct
@@ -51,17 +51,14 @@ class _Appended(Struct):
 
 
 class PosixDisk:
-    """Files of one directory, made if missing; OSError if others may write into it.
+    """Files of one directory; OSError if others may write into it. With ``create``, a missing directory is made.
 
     Calls for one file must follow each other; those for different files may come from different threads.
     """
 
-    def __init__(self, directory: Path) -> None:
-        missing = [each for each in (directory, *directory.parents) if not each.exists()]
-        directory.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
-        for each in missing:
-            with suppress(PermissionError):  # this user may write to the parent but not read it
-                _sync_directory(each.parent)
+    def __init__(self, directory: Path, *, create: bool = True) -> None:
+        if create:
+            _make_directory(directory)
         if stat.S_IMODE(directory.stat().st_mode) & stat.S_IWOTH:
             raise PermissionError(
                 errno.EPERM,
@@ -218,6 +215,23 @@ class PosixDisk:
         if self._listing is None:
             raise OSError(errno.EBADF, "the disk is closed", str(self._directory))
         os.fsync(self._listing)
+
+
+def replace_file(directory: Path, name: str, data: bytes) -> None:
+    """Replace one file in the data directory of a running server; OSError if that directory is gone.
+
+    A new directory would let the log go on without its other files, perhaps below a mount point that has lost its disk.
+    """
+    with closing(PosixDisk(directory, create=False)) as disk:
+        disk.replace(name, data)
+
+
+def _make_directory(directory: Path) -> None:
+    missing = [each for each in (directory, *directory.parents) if not each.exists()]
+    directory.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
+    for each in missing:
+        with suppress(PermissionError):  # this user may write to the parent but not read it
+            _sync_directory(each.parent)
 
 
 def _sync_directory(directory: Path) -> None:

@@ -144,6 +144,15 @@ async def test_writing_the_bootstrap_secret_is_retried(tmp_path: Path) -> None:
     assert [line["log_level"] for line in lines if "bootstrap secret" in line["event"]] == ["error", "info"]
 
 
+async def test_the_bootstrap_secret_does_not_bring_back_a_lost_data_directory(tmp_path: Path) -> None:
+    with capture_logs() as lines:
+        async with Rig(tmp_path / "lost") as rig:
+            await rig.initialize()
+
+    assert not (tmp_path / "lost").exists()
+    assert {line["log_level"] for line in lines if "bootstrap secret" in line["event"]} == {"error"}
+
+
 def test_the_bootstrap_secret_depends_on_cluster_and_cluster_secret() -> None:
     old, new = bytes(32), bytes([1]) * 32
     log, other = FakeLog(), FakeLog()
