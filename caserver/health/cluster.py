@@ -15,6 +15,7 @@ from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
+from caserver.health.fault_checks import DATA_LOST
 from caserver.health.quorum import other_secret, share_secret
 from caserver.health.ready_codes import READY_CODES
 from caserver.pki.checks import Check, Severity, check_service_names
@@ -43,20 +44,28 @@ NAMED_FOR_OPERATORS = {"CallerAtLimit", "PartnerBundleStale", "PartnerBehind"}  
 REMEDIES = {name: str(usual_remedy(name)) for name in READY_CODES}
 
 
+def tolerance(health: Health, checks: Iterable[Check], *, may_fail: str = "may fail") -> str:
+    """Say how many servers may fail. A server that has lost its data still votes, but can end at any time."""
+    lost = sum(check.code == DATA_LOST for check in checks)
+    if (spare := health["FailureTolerance"] - lost) > 0:
+        return f"{spare} {may_fail}"
+    return "no other server may fail" if lost else "the next failure stops the CA"
+
+
 def check_servers(
     health: Health,
     now: datetime | None = None,
     for_leader: Remedy | None = None,
     distrusted: Mapping[str, str] | None = None,
+    reported: Sequence[Check] = (),
 ) -> list[Check]:
     """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending.
 
     ``for_leader`` is what a cluster without a leader needs. It replaces the remedies of single servers.
-    ``distrusted`` is as in ``Facts``.
+    ``distrusted`` is as in ``Facts``. ``reported`` has the faults that the servers report.
     """
     leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
-    spare = health["FailureTolerance"]
-    margin = f"{spare} more may fail" if spare else "the next failure stops the CA"
+    margin = tolerance(health, reported, may_fail="more may fail")
     if leader is None:
         margin = "the CA has no leader and signs nothing"
     found = []

@@ -77,7 +77,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
     reported = check_reported(facts)
     checks = [
         *check_chains(facts),
-        *(cluster.check_servers(facts.health, facts.now, _for_leader(facts), facts.distrusted) if facts.health else ()),
+        *_check_servers(facts, reported),
         *([cluster.check_releases(facts.upgrade)] if facts.upgrade else ()),
         *reported,
         *check_signing(facts, reported),
@@ -96,6 +96,12 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *(algorithms.check_bundle_form(facts.algorithms) if facts.algorithms else ()),
     ]
     return Judgement(with_causes(checks, is_led=facts.is_led), _unread(facts), bool(facts.settings.get("DevMode")))
+
+
+def _check_servers(facts: Facts, reported: Sequence[Check]) -> list[Check]:
+    if not facts.health:
+        return []
+    return cluster.check_servers(facts.health, facts.now, _for_leader(facts), facts.distrusted, reported)
 
 
 def _for_leader(facts: Facts) -> Remedy | None:

@@ -20,6 +20,7 @@ from caserver.cli.printers.output import counted, left
 from caserver.cli.printers.progress import size_of
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import first_few, printable
+from caserver.health.cluster import tolerance
 from caserver.health.facts import HOSTS
 from caserver.health.holders import revocation_facts
 from caserver.pki.checks import as_documents
@@ -119,8 +120,7 @@ class Screen:
         running = f"{sum(each['SerfStatus'] == 'alive' for each in servers)} of {len(servers)} connected"
         if (leader := next((each["Name"] for each in servers if each["Leader"]), None)) is None:
             return f"{running}; there is no leader, so the CA signs nothing"
-        spare = self._seen.health["FailureTolerance"]
-        return f"{running}, leader {leader}; {f'{spare} may fail' if spare else 'the next failure stops the CA'}"
+        return f"{running}, leader {leader}; {tolerance(self._seen.health, self._judgement.checks)}"
 
     def _roots(self, status: CAStatus) -> Iterator[tuple[str, str]]:
         roots = status["Roots"]

@@ -36,3 +36,12 @@ async def test_a_server_without_its_files_keeps_running_while_the_others_are_unk
 
     assert remedy.startswith("stop no server")
     assert ("caserver backup" in remedy) == (silent != "n1")
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+async def test_a_server_without_its_files_does_not_count_as_a_spare(site, command):
+    site.world.rafts["n2"].lost_files = ("raft.log",)
+
+    _, printed = await site.run(command)
+
+    assert "connected, leader n1; no other server may fail" in printed
