@@ -17,6 +17,7 @@ from caserver.client import Answer, Client, ClientError, ClientSettings
 from caserver.client.client import DEFAULT_ADDRESS, variable, variable_in_use
 from caserver.commands import TOKEN_FILES, TOKENS
 from caserver.common.text.fields import Secret
+from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
 
 AnswerT = TypeVar("AnswerT")
@@ -99,7 +100,10 @@ class API:
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
         for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens):
             complain(warning(text))
-        others = () if one_server or parsed.text("http-addr") else _other_servers(settings.address, environ)
+        others = () if parsed.text("http-addr") else _other_servers(settings.address, environ)
+        if one_server and others:
+            complain(f"This concerns only {without_password(settings.address)}. For another server, give -http-addr.")
+            others = ()
         self.client = Failover(settings, others, complete) if others else OneServer(complete(settings))
         self._servers = settings, others, complete
         self.query = {"dc": parsed.text("datacenter")} if parsed.text("datacenter") else {}

@@ -104,3 +104,15 @@ def test_a_reload_prints_which_settings_are_in_force(
 ) -> None:
     assert run(document, "reload")[0] == 0
     assert capsys.readouterr().out.splitlines() == ["Configuration reload triggered", *lines]
+
+
+@pytest.mark.parametrize("others", ["", "10.0.0.2:8500"])
+def test_a_reload_says_that_it_leaves_out_the_other_servers(others, capsys):
+    with scripted_server() as server:
+        server.answers("", 200)
+        environ = {"CASERVER_HTTP_ADDR": server.address, "CASERVER_HTTP_SERVERS": f"{server.address} {others}"}
+        assert main(["reload"], environ) == 0
+
+    assert capsys.readouterr().err == bool(others) * (
+        f"This concerns only {server.address}. For another server, give -http-addr.\n"
+    )
