@@ -41,8 +41,7 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     # The join prints the same deletion. It bars the name, so that no automation invites a revoked machine under that name.
     deletion = run("hosts delete", f"-id={keyless_host}", to="invalidate the lost key")
     renaming = outside(
-        "if the former host had a name, give it to the new host with -new-name of `caserver hosts update`, "
-        "and then allow that name again with `caserver readmit`"
+        "if the former host had a name, give it to the new host with -new-name of `caserver hosts update`"
     )
     replacement = names.then(invitation(services, f"-out={file}", to=with_names)).then(use)
     replacement = replacement.then(deletion).then(renaming)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from caserver.cli.access.acl import ACL, FORMAT, acl_command
@@ -9,9 +10,11 @@ from caserver.cli.access.texts import PLAIN, labelled
 from caserver.cli.calls import routes
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
-from caserver.cli.frame.own_flags import with_own_flags
+from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
+from caserver.cli.printers.output import complain, warning
 from caserver.cli.printers.results import show_data
+from caserver.remedies import run
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import BarAnswer, BarRequest
@@ -19,6 +22,15 @@ if TYPE_CHECKING:
 
 def _bars(acl: ACL) -> list[BarAnswer]:
     return acl.ask(Action("read the barred machines and subjects"), routes.GET_ACL_BARS, query={"names": "true"})
+
+
+def warn_of_barred_name(acl: ACL, name: str) -> None:
+    """Warn that a host has got a barred name. Otherwise only the next run of an automation would show that."""
+    with suppress(CommandFailed):  # the host has its name, so the command has succeeded
+        if any(each["Name"].lower() == name.lower() and "ReadmitTime" not in each for each in _bars(acl)):
+            remedy = run("readmit", name).given("if no attacker has the machine that had this name")
+            problem = f"the name {name} is barred, so `caserver invite -ensure` refuses it"
+            complain(warning(f"{problem}; {with_own_flags_in(str(remedy), remedy.commands)}"))
 
 
 def _title(bar: BarAnswer) -> str:

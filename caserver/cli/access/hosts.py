@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from caserver.cli.access.acl import ACL, DESCRIPTION, FORMAT, Collection, acl_command, full_id
+from caserver.cli.access.bars import warn_of_barred_name
 from caserver.cli.access.host_texts import HostPrinter, host_listing, leaf_names
 from caserver.cli.calls import routes
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
@@ -93,6 +94,8 @@ def update_host(acl: ACL, printer: HostPrinter, match: _Match = _match_name_or_i
     action = Action('update host "{host_id}"', host_id=host_id)
     host = acl.ask(action, routes.PUT_ACL_HOST_BY_ID.of(host_id), body=change)
     warn(host.get("Warnings", []))
+    if name := change.get("Name"):
+        warn_of_barred_name(acl, name)
     if former := with_id(before, host["ID"]):
         _warn_of_lost_services(former, host)
         _warn_of_changed_names(former, host)
@@ -114,7 +117,7 @@ def _warn_of_lost_services(former: HostAnswer, host: HostAnswer) -> None:
             "While the workload agent of the host still has that service, the host counts as failing."
         )
     command = shlex.join(["caserver", "hosts", "update", host.get("Name") or host["ID"], *flags])
-    complain(f"To keep {', '.join(lost)}, run:\n    {command}")
+    complain(f"To keep {', '.join(lost)}, run:\n    {with_own_flags(command)}")
 
 
 def _warn_of_changed_names(former: HostAnswer, host: HostAnswer) -> None:

@@ -15,6 +15,7 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.health.holders import level_of
 from caserver.server.state.stored.level_numbers import CAS_LEVEL, GRANTS_LEVEL
 
@@ -48,7 +49,8 @@ class Cluster:
         self._datacenter: str | None = headers.get("X-Caserver-Datacenter")
         if self.level < GRANTS_LEVEL:
             raise CommandFailed(
-                f"This command needs cluster level {GRANTS_LEVEL}. Upgrade all servers, and run: caserver upgrade finish"
+                f"This command needs cluster level {GRANTS_LEVEL}. Upgrade all servers, and run: "
+                + with_own_flags("caserver upgrade finish")
             )
 
     @cached_property

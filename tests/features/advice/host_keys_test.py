@@ -1,6 +1,7 @@
 """A host has a copied or a lost key, or a mistyped service."""
 
 import asyncio
+import re
 import shutil
 from functools import partial
 from pathlib import Path
@@ -85,14 +86,23 @@ async def test_a_host_that_has_lost_its_key_is_deleted_only_after_its_new_join(p
     await machine.join(read_join(Path("db.join")), services=["db"])
     assert former_host(machine.state).endswith(delete.command)  # the operator types whichever is on the screen
     await place.run(delete.command)
-    assert rename.text.index("-new-name of `caserver hosts update`") < rename.text.index("`caserver readmit`")
-    await place.run("caserver hosts update db-2 -new-name=db-1")
-    await place.run("caserver readmit db-1")
+    assert "-new-name of `caserver hosts update`" in rename.text
+    renamed = await place.run("caserver hosts update db-2 -new-name=db-1")
+    await place.run(re.search(r"is barred.*run: (.*)", renamed)[1])
 
     assert "Nothing has changed" in await place.run(f"caserver invite db-1 -service=db -ensure {names}")
     assert await log_in(machine)
     (after,) = (each for each in await hosts(place.world) if "db" in each["Services"])
     assert after.get("DNSNames", []) == ["db=db.example.org"] * bool(names)
+
+
+async def test_a_new_name_gets_a_warning_only_while_it_is_barred(place, tmp_path):
+    await joined(place, tmp_path / "a", "db-1")
+
+    assert "Warning" not in await place.run("caserver hosts update db-1 -new-name=db-2")
+    assert "run: caserver readmit DB-1\n" in await place.run("caserver hosts update db-2 -new-name=DB-1")
+    await place.run("caserver readmit db-2")
+    assert "Warning" not in await place.run("caserver hosts update db-1 -new-name=db-2")
 
 
 async def test_a_machine_without_a_key_whose_host_is_deleted_joins_with_its_former_names(place, tmp_path):
