@@ -13,6 +13,8 @@ from typing import Self
 
 from caserver.remedies import Remedy, outside, run
 
+COMMANDS = "commands"  # a value of any error: the commands in its remedy, one in each line
+
 
 class ErrorCode(StrEnum):
     """The stable name of an error. A row has the name, its meaning, and the values that always come with it."""
@@ -82,13 +84,16 @@ class CaserverError(Exception):
     def __init__(self, detail: str) -> None:
         super().__init__(detail)
         self.detail = str(detail)  # a ``Note`` would travel as an object
-        self.values: Mapping[str, str] = {}
+        self.values: dict[str, str] = {}
         self.bare_detail = self.detail  # without the remedy
         self.remedy: Remedy | None = None  # it stays on this server; callers get it as a part of the text
 
     def with_remedy(self, remedy: Remedy) -> Self:
         """End the text with this remedy, in place of a former one. A finding of health shows the two parts separately."""
         self.remedy = remedy
+        self.values = {name: value for name, value in self.values.items() if name != COMMANDS}
+        if remedy.commands:
+            self.values |= {COMMANDS: "\n".join(remedy.commands)}
         self.detail = f"{self.bare_detail}; {remedy}"
         self.args = (self.detail,)
         return self
@@ -102,7 +107,7 @@ class CaserverError(Exception):
     def with_code(self, code: ErrorCode, /, **values: str) -> Self:
         """Give this error a finer code than that of its class. The caller gets the values, so each must be in the text."""
         self.code = code
-        self.values = values
+        self.values = {**self.values, **values}
         return self
 
     @property

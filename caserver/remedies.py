@@ -62,6 +62,10 @@ class Remedy(NamedTuple):
         first, *rest = self.steps
         return Remedy((first._replace(condition=condition), *rest))
 
+    def first(self) -> Remedy:
+        """Return this remedy for a refusal, after which the operator repeats the refused command."""
+        return self.given("first")
+
     def on(self, server: str) -> Remedy:
         """Return this remedy with the server on which its first step is taken, for a reader at any other machine."""
         first, *rest = self.steps

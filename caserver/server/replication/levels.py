@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from caserver.common.text.fields import fold
 from caserver.common.text.pem import blocks
-from caserver.errors import Conflict
+from caserver.errors import Conflict, ErrorCode
 from caserver.pki.given_chain import refused_before_level_3
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.server.internode.releases import Release
@@ -17,14 +17,15 @@ from caserver.server.state.stored.model import CAState
 CHAIN_LEVEL = 2
 LENIENT_CHAIN_LEVEL = 3
 
-_FINISH = "run `caserver upgrade finish`"
+_COMMAND = "caserver upgrade finish"
+_FINISH = f"run `{_COMMAND}`"
 
 
 def require_level(state: CAState, leadership: Leadership, level: int, feature: str) -> None:
     """Raise Conflict, with the servers to upgrade and the command to run, unless the cluster has reached ``level``."""
     if state.level < level:
-        steps = steps_to(leadership, level)
-        raise Conflict(f"{feature} needs cluster level {level}, but the cluster is at level {state.level}: {steps}")
+        problem = f"{feature} needs cluster level {level}, but the cluster is at level {state.level}"
+        raise Conflict(f"{problem}: {steps_to(leadership, level)}").with_code(ErrorCode.CONFLICT, commands=_COMMAND)
 
 
 def require_level_for(

@@ -316,7 +316,7 @@ async def test_the_list_tells_confirmed_services_from_written_ones(fleet, world)
 async def test_an_operator_bars_the_name_of_a_host_that_a_restore_has_removed(world, run):
     earlier = await save(world)
     await joined(world, "web-1")
-    assert "first run: caserver revoke -host=" in await run("barred add -host-name=web-1", 1)
+    assert "first, run: caserver revoke -host=" in await run("barred add -host-name=web-1", 1)
     await restore(world, earlier)
     advised = (await run("revoke -host=WEB-1", 1)).rpartition("run: caserver ")[2]
 

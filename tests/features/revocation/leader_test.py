@@ -289,7 +289,7 @@ async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_rev
     assert fleet.state.root(company)
 
     withdraw = f"/v1/connect/ca/withdraw?root={company}"
-    assert "run first: caserver rotate" in (await put(fleet.world, withdraw)).text
+    assert "first, run: caserver rotate" in (await put(fleet.world, withdraw)).text
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(1)
     read(await put(fleet.world, withdraw))

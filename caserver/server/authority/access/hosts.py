@@ -17,6 +17,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, ErrorCode, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
+from caserver.remedies import run
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
@@ -131,12 +132,9 @@ class Hosts:
     def _bar_name(self, state: CAState, caller: Caller, request: BarName) -> ACLCommand:
         """Refuse the name of a present host or invitation: a bar alone would leave the thief that host."""
         if named := state.acl.hosts_named(request.name):
-            remedy = (
-                f"caserver revoke -host={named[0].id}"
-                if is_in_use(state, request.name)
-                else f"caserver hosts delete {named[0].id}"
-            )
-            raise Conflict(f'a host or a join token has the name "{named[0].name}"; first run: {remedy}')
+            host, has_joined = named[0], is_in_use(state, request.name)
+            remedy = run("revoke", f"-host={host.id}") if has_joined else run("hosts delete", host.id)
+            raise Conflict(f'a host or a join token has the name "{host.name}"').with_remedy(remedy.first())
         check_name(state.acl, request.name, "")
         return SetNameBar(caller.request_id, self._writes.now, request.name, is_barred=True)
 
@@ -266,10 +264,9 @@ def _ensurable(state: CAState, name: str) -> Host | None:
     """Return the host or join token with this name, if there is one. Conflict if a repeated invitation must not touch it."""
     if (bar := bar_on_name(state, name)) is not None:
         fate = "revoked" if isinstance(bar, NameBar) and bar.is_revoked else "revoked, deleted or renamed"
-        raise Conflict(
-            f'the name "{bar.name}" is barred, because its host was {fate} at {format_time(bar.at)}; '
-            f"if no thief has that machine, run: caserver readmit {bar.name}"
-        ).with_code(ErrorCode.NAME_BARRED, name=bar.name)
+        problem = f'the name "{bar.name}" is barred, because its host was {fate} at {format_time(bar.at)}'
+        remedy = run("readmit", bar.name).given("if no thief has that machine")
+        raise Conflict(problem).with_code(ErrorCode.NAME_BARRED, name=bar.name).with_remedy(remedy)
     known = min(state.acl.hosts_named(name), key=lambda host: host.create_index, default=None)
     check_name(state.acl, name, known.id if known else "")
     if known is not None and known.uses:

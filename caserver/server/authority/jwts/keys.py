@@ -18,7 +18,7 @@ from caserver.common.notes import Note
 from caserver.errors import CaserverError, Conflict, NotInitialized
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.keys import public_key_der
-from caserver.remedies import outside, wait
+from caserver.remedies import outside, run, wait
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.jwts.settings import change_warnings, planned_settings
 from caserver.server.authority.writes import Attempt, Write, WriteHandlers
@@ -37,12 +37,16 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import NONCE_BYTES
 
 PUBLISHED_FOR = 300  # seconds before a key signs: five refresh hints (SPIFFE Federation 4.1)
-OFF = "JWT-SVIDs are off; to turn them on, run: caserver jwt-issuer enable"
 _CHECK_EVERY, _RETRY = 60.0, 2.0  # seconds
 _SKEW = 60  # seconds by which a time in the state may be ahead without a wrong clock
 _KEY_TYPES = {"ES256": ("ec", 256), "RS256": ("rsa", 2048)}
 
 _log = structlog.get_logger("caserver.authority.jwts")
+
+
+def turned_off() -> Conflict:
+    """Return the refusal of a request that needs JWT-SVIDs."""
+    return Conflict("JWT-SVIDs are off").with_remedy(run("jwt-issuer enable", to="turn them on"))
 
 
 def _enabled(state: CAState, _leadership: Leadership) -> JWTIssuer | None:
@@ -149,7 +153,7 @@ class JWTKeys:
     async def _rotate_now(self, request: RotateJWTKey, attempt: Attempt) -> int:
         issuer, request_id = attempt.state.jwt, attempt.caller.request_id
         if not issuer or issuer.settings is None:
-            raise Conflict(OFF)
+            raise turned_off()
         if not issuer.keys:
             raise NotInitialized.yet("the keys for JWT-SVIDs are not made yet")
         self._guard.require()

@@ -13,13 +13,13 @@ from collections.abc import Callable
 
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.fields import Secret, short_duration
-from caserver.errors import Conflict, InvalidRequest, NotInitialized, NotLeader
+from caserver.errors import InvalidRequest, NotInitialized, NotLeader
 from caserver.pki.jws import Signer
 from caserver.pki.jwt_svid import LEEWAY, checked_audiences
 from caserver.pki.spiffe import ServiceID, check_service_name
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import ClockGuard
-from caserver.server.authority.jwts.keys import OFF
+from caserver.server.authority.jwts.keys import turned_off
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.keys.seals import JWTSeals
 from caserver.server.operations.jwts import JWTSigned, SignJWT
@@ -67,7 +67,7 @@ class JWTSigning:
             await self._log.barrier()
         state, account = self._log.state, self._authorize(caller, request.service)
         if not state.jwt or (settings := state.jwt.settings) is None:
-            raise Conflict(OFF)
+            raise turned_off()
         if request.ttl and not TTL_MIN <= request.ttl <= settings.ttl:
             raise InvalidRequest(f"TTL: {request.ttl}s is not from {TTL_MIN}s to {short_duration(settings.ttl)}")
         if not state.jwt.keys:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from caserver.errors import Conflict, InvalidRequest, NotFound, PermissionDenied
+from caserver.remedies import run
 from caserver.server.acl.gate import DENIED, Gate
 from caserver.server.acl.machines.principals import named_principal
 from caserver.server.acl.permissions import Caller
@@ -60,10 +61,8 @@ class Presence:
             raise NotFound("there is no auth method with this name; `caserver auth-methods` lists them")
         principal = named_principal(method.config, request.value)
         if host := state.acl.host_of(principal):
-            raise Conflict(
-                "this machine is a host, so nothing was barred. If it was stolen, run: "
-                f"caserver revoke -host={host.name or host.id}"
-            )
+            remedy = run("revoke", f"-host={host.name or host.id}").given("if it was stolen")
+            raise Conflict("this machine is a host, so nothing was barred").with_remedy(remedy)
         require_room_for_bar(state, "first readmit machines that no longer exist")
         return AddBar(caller.request_id, self._writes.now, principal)
 

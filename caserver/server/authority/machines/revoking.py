@@ -8,6 +8,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
+from caserver.remedies import run
 from caserver.server.acl.auth_methods import usual_form
 from caserver.server.state.machine.bars import is_barred, login_of, logins_of
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
@@ -33,10 +34,9 @@ def new_bar(state: CAState, stolen: Stolen) -> Stolen | None:
             "For the token of a host, use -host. For any other token, leave out -bar"
         )
     if host := state.acl.host_of(stolen.login):
-        raise InvalidRequest(
-            "the machine of this token has joined as a host since; nothing has changed. This command bars it, and ends its "
-            f"tokens: caserver revoke -host={host.name or host.id}"
-        )
+        problem = "the machine of this token has joined as a host since; nothing has changed"
+        remedy = run("revoke", f"-host={host.name or host.id}", to="bar it and end its tokens")
+        raise InvalidRequest(problem).with_remedy(remedy)
     return None if is_barred(state, stolen.login) else replace(stolen, bars_login=True)
 
 

@@ -13,13 +13,15 @@ from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig, InvalidRequest
 from caserver.pki.certificates import uses_mldsa
 from caserver.pki.post_quantum.parameters import LEAF_KEY_CHOICES, LEAF_KEY_TYPES, SETS, name_of
+from caserver.remedies import run
 from caserver.server.ca_settings.configuration import CAConfiguration, mldsa_fault
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
 
-ROOT_FIRST = "ML-DSA leaves need an ML-DSA root; first run: caserver config set PrivateKeyType=mldsa PrivateKeyBits=65"
+_NEEDS_ROOT = "ML-DSA leaves need an ML-DSA root"
+_ROOT_FIRST = run("config set PrivateKeyType=mldsa PrivateKeyBits=65").first()
 
 
 class Question(Struct, frozen=True):
@@ -41,7 +43,7 @@ def algorithms_after(state: CAState, wanted: CAConfiguration) -> Algorithms:
     root = name_of(effective.private_key_type, effective.private_key_bits)
     after = replace(before, root=root, default=effective.leaf_key_type or "")
     if after.default in SETS and after.default != before.default and not root:
-        raise InvalidConfig(f"Config.LeafKeyType: {ROOT_FIRST}")
+        raise InvalidConfig(f"Config.LeafKeyType: {_NEEDS_ROOT}").with_remedy(_ROOT_FIRST)
     return after
 
 
@@ -51,7 +53,7 @@ def algorithms_with(state: CAState, service: str, key_type: str) -> Algorithms:
     if key_type not in {"", *LEAF_KEY_TYPES}:
         raise InvalidRequest(f'KeyType: "{key_type[:40]}" is not known; use {LEAF_KEY_CHOICES}')
     if key_type in SETS and key_type != before.own.get(service) and not before.root:
-        raise InvalidRequest(f"KeyType: {ROOT_FIRST}")
+        raise InvalidRequest(f"KeyType: {_NEEDS_ROOT}").with_remedy(_ROOT_FIRST)
     others = {name: each for name, each in before.own.items() if name != service}
     return replace(before, own=others | ({service: key_type} if key_type else {}))
 
@@ -70,10 +72,10 @@ def require_generated(wanted: CAConfiguration, pems: Iterable[str | None]) -> No
 def require_triable(state: CAState) -> None:
     """Refuse a trial whose chains the active root cannot sign."""
     if state.active_root is None or state.active_root.custody.is_at_provider:
-        raise InvalidConfig(
-            "the present root cannot cross-sign an ML-DSA root; first rotate to an EC root of the provider consul: "
-            "caserver config set Provider=consul PrivateKeyType=ec PrivateKeyBits=256"
+        remedy = run(
+            "config set Provider=consul PrivateKeyType=ec PrivateKeyBits=256", to="rotate to a built-in EC root"
         )
+        raise InvalidConfig("the present root cannot cross-sign an ML-DSA root").with_remedy(remedy.first())
 
 
 def require_no_partner(state: CAState) -> None:

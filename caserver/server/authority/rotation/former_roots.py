@@ -317,14 +317,12 @@ def _leaving_with(state: CAState, root: CARoot, now: int, *, is_compromised: boo
         vouchers = vouching(state, each, now)
         if active := next((other for other in vouchers if other.active), None):
             raise InvalidConfig(
-                f"the active root {active.id} has cross-signed the root {each.id}, so proxies would still accept its "
-                "leaves; run first: caserver rotate"
-            )
+                f"the active root {active.id} has cross-signed the root {each.id}, so proxies would still accept its leaves"
+            ).with_remedy(run("rotate").first())
         twins = _with_key_of(state, each) if each.distrusted_at is not None or (is_compromised and each is root) else []
         if active := next((other for other in twins if other.active), None):
-            raise InvalidConfig(
-                f"the active root {active.id} has the same key; run first: caserver roots distrust {active.id}"
-            )
+            remedy = run("roots distrust", active.id).first()
+            raise InvalidConfig(f"the active root {active.id} has the same key").with_remedy(remedy)
         gone += [other for other in state.roots if other in (*vouchers, *twins) and other not in gone]
     return gone
 
@@ -444,7 +442,7 @@ def _inactive(state: CAState, root_id: str) -> CARoot:
             hint += "; if a restore removed it, distrust and withdraw the restored root, which may have cross-signed it"
         raise InvalidConfig(f'there is no root "{root_id[:64]}"; {hint}')
     if root.active:
-        raise InvalidConfig(f"the root {root.id} is active; run first: caserver roots distrust {root.id}")
+        raise InvalidConfig(f"the root {root.id} is active").with_remedy(run("roots distrust", root.id).first())
     return root
 
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from caserver.errors import Conflict, InvalidConfig
 from caserver.pki.given_chain import in_order, read_chain, with_key
 from caserver.pki.keys import public_key_der
+from caserver.remedies import outside, run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.former_roots import (
     configuration_with,
@@ -113,10 +114,11 @@ def _require_renewable(state: CAState, stored: CAConfiguration) -> None:
     if stored.settings.has_intermediate:
         return
     if state.active_root is not None and lineage(state.active_root).given:
-        remedy = "have the output of `caserver roots csr` signed, save the certificates as chain.pem, then run: caserver roots install-chain chain.pem"
-        raise InvalidConfig(f"only the owner of the root can renew the intermediate; {remedy}")
-    remedy = "for a new key, run: caserver rotate"
-    raise InvalidConfig(f"the provider has no intermediate, its root signs leaves; {remedy}")
+        signed = outside("have its output signed, and save the certificates as chain.pem")
+        remedy = run("roots csr").then(signed).then(run("roots install-chain chain.pem"))
+        raise InvalidConfig("only the owner of the root can renew the intermediate").with_remedy(remedy)
+    remedy = run("rotate", to="get a new key")
+    raise InvalidConfig("the provider has no intermediate, its root signs leaves").with_remedy(remedy)
 
 
 def _keys_for_chains(

@@ -21,6 +21,7 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import describe, load_certificate, uri_sans
+from caserver.remedies import run
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.removals import ROOTS_LEVEL, barred_roots
 from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, RootID
@@ -115,7 +116,9 @@ def returning_roots(state: CAState, root_pem: str | None, chain: Sequence[str], 
     if terms.never or now <= terms.after:
         raise InvalidConfig(f"{name} is barred; {way_to_return(state, root_pem, chain)}")
     for root in (each for each in state.roots if each.id in terms.root_ids and each.distrusted_at is not None):
-        raise InvalidConfig(f"{name} is distrusted and still listed; run first: caserver roots withdraw {root.id}")
+        raise InvalidConfig(f"{name} is distrusted and still listed").with_remedy(
+            run("roots withdraw", root.id).first()
+        )
     if (begins := describe(chain[0]).not_before) <= terms.after:
         raise InvalidConfig(
             f"the new intermediate begins at {format_time(begins)}, but a former one below {name} is valid until "

@@ -95,11 +95,10 @@ def _refuse_namesake(state: CAState, former: Stolen | None, found: Stolen) -> No
     course = course_of(state)
     host = state.acl.host(found.id) if former and found.kind == "host" else None
     if course and host and host.create_index < course.ended_index:
+        remedy = run("revoke -continue", to="see the result")
         raise Conflict(
-            f"the revocation of the {former} has finished, and another host has taken its name meanwhile; nothing has changed. "
-            "For the result, run `caserver revoke -continue`. If the new host was stolen, too, run: "
-            f"caserver revoke -host={host.id}"
-        )
+            f"the revocation of the {former} has finished, and another host has taken its name meanwhile; nothing has changed"
+        ).with_remedy(remedy.otherwise(run("revoke", f"-host={host.id}"), "only if the new host was stolen, too"))
 
 
 def repeated(state: CAState, wanted: Stolen) -> Stolen | None:
@@ -139,7 +138,8 @@ def _joined_host(state: CAState, name: str) -> Stolen:
         )
         raise InvalidRequest(f"{exc.detail}; {_BY_SERVICE}" + (f"{_BAR_NAME}{bar}" if may_be_lost else "")) from exc
     if host.expires_at is not None:
-        raise InvalidRequest(f"this is a join token, which has no leaves; run: caserver hosts delete -id={host.id}")
+        remedy = run("hosts delete", f"-id={host.id}")
+        raise InvalidRequest("this is a join token, which has no leaves").with_remedy(remedy)
     return Stolen("host", host.id, host.name or "")
 
 

@@ -17,6 +17,7 @@ from caserver.errors import CaserverError, Conflict, InvalidConfig, NotFound, No
 from caserver.pki.certificates import load_certificate, make_intermediate_csr
 from caserver.pki.keys import public_key_der
 from caserver.pki.subjects import read_subject
+from caserver.remedies import run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
@@ -103,10 +104,8 @@ class SigningRequest:
         wanted = self._keys.configuration(state.configuration.stored)
         key_type = wanted.effective.private_key_type, wanted.effective.private_key_bits
         if wanted.effective.wants_mldsa:
-            raise InvalidConfig(
-                "a CSR needs an EC or RSA key, because caserver uses ML-DSA only in roots that it generates; first run: "
-                "caserver config set PrivateKeyType=ec PrivateKeyBits=256"
-            )
+            problem = "a CSR needs an EC or RSA key, because caserver uses ML-DSA only in roots that it generates"
+            raise InvalidConfig(problem).with_remedy(run("config set PrivateKeyType=ec PrivateKeyBits=256").first())
         if wanted.custody.is_in_device:
             name = new_key_name(wanted.provider, state.cluster_id or "", self._entropy.bytes(8))
             return await self._in_device(state, name, key_type, subject)
@@ -167,6 +166,6 @@ def _require_right_place(state: CAState, pending: PendingKey) -> None:
     """Refuse to hand out a CSR whose chain would take the CA out of its device."""
     if not pending.key_name and state.active_root is not None and state.active_root.custody.is_in_device:
         raise Conflict(
-            "the key of the waiting CSR is not in the device. To get one that is, run `caserver roots csr -discard` "
-            "first; install-chain still takes a certificate for the waiting one, and then leaves the device"
-        )
+            "the key of the waiting CSR is not in the device. install-chain still takes a certificate for that key, and "
+            "the CA then stops using the device"
+        ).with_remedy(run("roots csr -discard", to="get a key in the device").first())

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from caserver.common.text.quoting import last_argument
 from caserver.errors import PermissionDenied
+from caserver.remedies import run
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.stored.model import CAState, Ledger
 
@@ -14,10 +15,10 @@ def denial(state: CAState, service: str) -> PermissionDenied | None:
     """Return the refusal of a leaf for a denied service; None if the service may have leaves."""
     if service not in state.denied:
         return None
+    remedy = run(f"services allow {last_argument(service)}", to="allow them again")
     return PermissionDenied(
-        f'Permission denied: an operator has denied the service "{service}" new leaves; '
-        f"to allow them again, run: caserver services allow {last_argument(service)}"
-    )
+        f'Permission denied: an operator has denied the service "{service}" new leaves'
+    ).with_remedy(remedy)
 
 
 class Remaining(Struct, frozen=True):
