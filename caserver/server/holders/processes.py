@@ -105,8 +105,9 @@ class Processes:
         if served_at > report.at:
             contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
         process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
-        if process.id and (calls := self._calls.of(caller, reporter)):
-            process = self._without_token(process, report, calls)
+        is_dropped = bool(holder.host_id) and self._state.acl.host(holder.host_id) is None
+        if (process.id or is_dropped) and (calls := self._calls.of(caller, reporter)):
+            process = self._without_token(process, report, calls, is_dropped=is_dropped)
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
@@ -168,10 +169,13 @@ class Processes:
         dismissal = self._state.dismissed.get(name) if self._state.dismissed else None
         return dismissal is not None and sighting.called_at <= dismissal.at
 
-    def _without_token(self, process: Process, report: Reported, calls: Sequence[Sighting]) -> Process:
+    def _without_token(
+        self, process: Process, report: Reported, calls: Sequence[Sighting], *, is_dropped: bool
+    ) -> Process:
         """Count an agent as connected while it calls without a valid token: a skip would cut it off.
 
-        It fails once it has had the time to log in. Such calls prove no identity, so an operator can still dismiss it.
+        It fails once it has had the time to log in, or at once if a restore has dropped its host. Such calls prove no
+        identity, so an operator can still dismiss it.
         """
         lasting = [each for each in calls if each.presence is not Presence.AWAY]
         if not lasting or self._is_dismissed(process.id, process.sighting):
@@ -179,7 +183,7 @@ class Processes:
         self.is_fleeting = True
         # After each failed order it tries another server, so none of its contacts may last.
         has_moved = any(each.last_at > process.sighting.last_at for each in calls if each.presence is Presence.AWAY)
-        is_failing = has_moved or any(abs(self._now - each.called_at) >= GRACE for each in lasting)
+        is_failing = is_dropped or has_moved or any(abs(self._now - each.called_at) >= GRACE for each in lasting)
         return replace(
             process,
             report=replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now) if is_failing else report,

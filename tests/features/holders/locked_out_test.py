@@ -7,7 +7,7 @@ import pytest
 from caserver.pki.effect_report import TRANSIENT
 from caserver.server.holders.attendance import LINGER, WITHOUT_TOKEN
 from caserver.server.holders.reported import GRACE
-from tests.testkit.api import checked_fleet
+from tests.testkit.api import checked_fleet, machines
 from tests.testkit.api.led_fleet import QUIET, names
 from tests.testkit.api.revoking import read
 from tests.testkit.api.world import waiting
@@ -94,6 +94,18 @@ async def test_the_calls_count_for_each_token_that_an_agent_has_had(fleet):
     assert {(holder.split()[1], reason) for holder, reason in await blockers(fleet)} == {
         (each.id, "NoToken") for each in (former, latest)
     }
+    query.cancel()
+
+
+async def test_a_host_that_a_restore_has_dropped_fails_without_a_grace(fleet):
+    backup = await machines.save(fleet.world)
+    await locked_out(fleet)
+    await machines.restore(fleet.world, backup)
+
+    query = await knock(fleet)
+
+    (failing,) = (each for each in (await fleet.survey())["Holders"] if each["IsFailing"])
+    assert failing["Problem"].startswith("a restore has dropped its host")
     query.cancel()
 
 
