@@ -68,6 +68,13 @@ CODES = READY_CODES | {
         outside("correct the settings of {server} before it restarts").then(hang_up()),
         names_server=True,
     ),
+    "DatacenterDiffers": Code(
+        "The servers differ in the setting `datacenter`. The leader writes its own into the SPIFFE ID of each leaf, and "
+        "refuses the requests of workload agents that name another one.",
+        outside(
+            "give all servers the datacenter that your services expect in SPIFFE IDs, and restart the changed servers one at a time"
+        ),
+    ),
     "VaultTokenLimited": Code(
         "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",
         NEW_VAULT_TOKEN,

@@ -50,6 +50,7 @@ class Condition(NamedTuple):
     is_complete: bool = True  # release 0.5.0 tells most faults only in the released routes
     blocked_paths: tuple[str, ...] = ()  # http_config.block_endpoints
     write_from: tuple[str, ...] = ()  # http_config.allow_write_http_from
+    datacenter: str = ""  # release 0.5.0 does not tell it
 
 
 class ManagementToken(NamedTuple):

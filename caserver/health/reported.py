@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 
@@ -56,7 +57,12 @@ def _of_ca(facts: Facts) -> Iterator[Check]:
                 yield check_fault(CA, named, other.server, facts)
     yield from (
         check_fault(CA, fault, leader, facts)
-        for fault in (*facts.of_state, *_plain_among_sealed(facts), *_far_from_leader(facts, leader))
+        for fault in (
+            *facts.of_state,
+            *_plain_among_sealed(facts),
+            *_datacenters(facts),
+            *_far_from_leader(facts, leader),
+        )
     )
 
 
@@ -81,6 +87,17 @@ def _far_from_leader(facts: Facts, leader: str) -> list[Fault]:
 
 def _plain_among_sealed(facts: Facts) -> list[Fault]:
     return plain_among_sealed({condition.server: condition.seals_secret for condition in facts.conditions})
+
+
+def _datacenters(facts: Facts) -> list[Fault]:
+    """The state has no datacenter, so no rule can say which server is wrong."""
+    servers = defaultdict[str, list[str]](list)
+    for condition in facts.conditions:
+        if condition.datacenter:
+            servers[condition.datacenter].append(condition.server)
+    listed = "; ".join(f'"{name}" on {", ".join(sorted(each))}' for name, each in sorted(servers.items()))
+    reason = f"the servers differ in the setting datacenter ({listed}), so an election can change the SPIFFE IDs of new leaves"
+    return [Fault("DatacenterDiffers", reason)] if len(servers) > 1 else []
 
 
 def _without_leader(facts: Facts) -> Iterator[Fault]:

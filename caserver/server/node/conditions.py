@@ -74,6 +74,7 @@ class Conditions:
             seals_secret=settings.sealing is not None,
             blocked_paths=settings.http.block_endpoints,
             write_from=tuple(map(str, settings.http.write_from)),
+            datacenter=settings.datacenter,
         )
 
     async def of_other(self, server: str, request: ReadCondition) -> Condition | None:

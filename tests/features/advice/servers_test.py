@@ -220,3 +220,21 @@ def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path)
         assert not typed([command, str(tmp_path / "saved.snap")], environ).code
 
     place.cluster.wait_for_log("data_dir has lost node.json, raft.log; follow: caserver help recovery", node)
+
+
+async def test_a_server_with_another_datacenter_is_named_before_it_leads(place):
+    leader, odd = others(place)
+    config = json.loads(odd.config_file.read_text())
+
+    def restart_with(datacenter):
+        odd.config_file.write_text(json.dumps(config | {"datacenter": datacenter}))
+        place.restart(odd)
+        place.cluster.wait_ready()
+
+    restart_with("east")
+    environ = {"CONSUL_HTTP_ADDR": leader.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+    wait_for(
+        "the finding", lambda: f'"east" on {odd.name})' in " ".join(typed(["doctor"], environ).text.split()) or None
+    )
+
+    await Operator(place, Hand("give all servers the datacenter", partial(restart_with, "dc1"))).repair(DOCTOR)
