@@ -156,9 +156,15 @@ def test_a_taken_port_is_named_by_its_own_setting(place, setting):
     assert re.findall(r"(?<=ports\.)\w+|\w+_port", refusal) == [setting]
 
 
+def delete_data(place, node):
+    """Take the data directory away in one step, and wait until the server has noticed that."""
+    shutil.rmtree(node.data_dir.rename(node.data_dir.with_name(f"{node.name}-deleted")))
+    place.cluster.wait_for_log('files="node.json, raft.log"', node)
+
+
 def test_each_server_whose_data_is_deleted_is_named(place):
     leader, follower = others(place)
-    shutil.rmtree(follower.data_dir)
+    delete_data(place, follower)
     (leader.data_dir / "node.json").unlink()
 
     for node, files in ((follower, "node.json, raft.log"), (leader, "node.json")):
@@ -198,8 +204,7 @@ async def test_a_running_server_whose_data_is_deleted_rejoins(place):
 
 async def test_without_a_majority_of_data_directories_the_state_is_saved_first(place, tmp_path):
     for node in others(place):
-        shutil.rmtree(node.data_dir)
-        place.cluster.wait_for_log("files of the data directory are missing or changed", node)
+        delete_data(place, node)
     operator = Operator(place, wrong(r"\b(restart|stop) ca"), facts=["deleted"], runbooks={"restore": None})
 
     with chdir(tmp_path):
@@ -212,8 +217,7 @@ async def test_without_a_majority_of_data_directories_the_state_is_saved_first(p
 
 def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path):
     _, node = others(place)
-    shutil.rmtree(node.data_dir)
-    place.cluster.wait_for_log('files="node.json, raft.log"', node)  # an earlier check may see only one file gone
+    delete_data(place, node)
     environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
 
     for command in ("backup", "restore"):  # each server compacts its log after a restore

@@ -56,6 +56,16 @@ def corrects(node, words, **settings):
 # -- connect.enabled
 
 
+def hand_over(cluster, node):
+    """Make a server the leader. Just after its start it may not have caught up, and the command then asks for a repetition."""
+
+    def attempt():
+        at(node, f"caserver cluster transfer-leader -id={node.name}")
+        return cluster.leader() is node or None
+
+    wait_for(f"{node.name} to lead", attempt)
+
+
 @pytest.mark.parametrize("has_data", [True, False], ids=["restarted", "replaced"])
 async def test_a_server_without_connect_serves_the_ca_of_its_cluster(place, has_data):
     node, cluster = other_follower(place), place.cluster
@@ -67,9 +77,8 @@ async def test_a_server_without_connect_serves_the_ca_of_its_cluster(place, has_
     cluster.wait_ready()
     assert "could take over" in at(node, DOCTOR).text
 
-    assert not at(place.terminal, f"caserver cluster transfer-leader -id={node.name}").code
+    hand_over(cluster, node)
 
-    assert cluster.leader() is node
     for each in cluster:
         assert each.get(LEAF + each.name, token=MANAGEMENT).status == HTTPStatus.OK
     assert f"{node.name} has signed a trial leaf" in at(place.terminal, DOCTOR).text
@@ -109,7 +118,7 @@ def test_a_leader_without_connect_is_named_while_the_cluster_has_no_ca(tmp_path)
         )
         assert "LeaderUnreachable" not in status
 
-        assert not typed(["cluster", "transfer-leader", f"-id={follower.name}"], environ).code
+        hand_over(cluster, follower)
         cluster.wait_ready()
         assert leader.get(LEAF + "web").status == HTTPStatus.OK
 
