@@ -12,13 +12,15 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.failover import Failover, OneServer
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import Flag, Kind, Parsed, Takes, UsageError, options
+from caserver.cli.frame.own_flags import with_own_flags_in
 from caserver.cli.printers.output import complain, warning
-from caserver.client import Answer, Client, ClientError, ClientSettings
+from caserver.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.client.client import DEFAULT_ADDRESS, variable, variable_in_use
 from caserver.commands import TOKEN_FILES, TOKENS
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
+from caserver.errors import COMMANDS
 
 AnswerT = TypeVar("AnswerT")
 BodyT = TypeVar("BodyT")
@@ -130,7 +132,7 @@ class API:
         try:
             return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
         except ClientError as exc:
-            raise CallFailed(failure, exc, self) from exc
+            raise CallFailed(failure, _with_own_flags(exc), self) from exc
 
     def send(
         self,
@@ -220,6 +222,16 @@ def _ignored_tls(parsed: Parsed, environ: Mapping[str, str], settings: ClientSet
         yield f"-{given[0]} is ignored, because {variable_in_use(environ, 'HTTP_SSL_VERIFY')} is false; unset it to verify the server"
     elif parsed.text("client-key") and not settings.client_cert:
         yield "-client-key is ignored, because -client-cert is missing"
+
+
+def _with_own_flags(error: ClientError) -> ClientError:
+    """Return an error in which the advised commands reach the same servers."""
+    if not (isinstance(error, UnexpectedResponse) and COMMANDS in error.values):
+        return error
+    text = with_own_flags_in(error.text, error.values[COMMANDS].splitlines())
+    completed = UnexpectedResponse(error.status, text, error.retry_after, code=error.code, values=error.values)
+    completed.remedy = error.remedy
+    return completed
 
 
 def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:

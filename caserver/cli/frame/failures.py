@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.wording.causes import after, capitalized, lacks_only_a_leader
 from caserver.cli.wording.printer import printer
 from caserver.client.client import ClientError
-from caserver.errors import COMMANDS
 
 
 class Phrase:
@@ -70,7 +69,7 @@ def worded(cause: Exception | Phrase | str, action: Phrase | None = None) -> str
     if not isinstance(cause, ClientError):
         return after(action, _text_of(cause))
     wording = printer().failed_request(cause, action)
-    lines = [with_own_flags_in(wording.cause, cause.values.get(COMMANDS, "").splitlines())]
+    lines = [wording.cause]
     if wording.remedy:
         lines.append(capitalized(wording.remedy))
     elif lacks_only_a_leader(cause):

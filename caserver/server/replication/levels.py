@@ -24,8 +24,9 @@ _FINISH = f"run `{_COMMAND}`"
 def require_level(state: CAState, leadership: Leadership, level: int, feature: str) -> None:
     """Raise Conflict, with the servers to upgrade and the command to run, unless the cluster has reached ``level``."""
     if state.level < level:
-        problem = f"{feature} needs cluster level {level}, but the cluster is at level {state.level}"
-        raise Conflict(f"{problem}: {steps_to(leadership, level)}").with_code(ErrorCode.CONFLICT, commands=_COMMAND)
+        raise _refusal(
+            f"{feature} needs cluster level {level}, but the cluster is at level {state.level}", leadership, level
+        )
 
 
 def require_level_for(
@@ -51,7 +52,11 @@ def require_level_for(
 def require_known(leadership: Leadership, level: int) -> None:
     """Raise Conflict unless every server is connected and knows ``level``."""
     if _obstacles(leadership, level):
-        raise Conflict(f"the cluster cannot go to level {level} yet: {steps_to(leadership, level)}")
+        raise _refusal(f"the cluster cannot go to level {level} yet", leadership, level)
+
+
+def _refusal(problem: str, leadership: Leadership, level: int) -> Conflict:
+    return Conflict(f"{problem}: {steps_to(leadership, level)}").with_code(ErrorCode.CONFLICT, commands=_COMMAND)
 
 
 def steps_to(leadership: Leadership, level: int) -> str:

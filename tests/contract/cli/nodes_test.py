@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 
 import pytest
 
@@ -116,3 +117,15 @@ def test_a_reload_says_that_it_leaves_out_the_other_servers(others, capsys):
     assert capsys.readouterr().err == bool(others) * (
         f"This concerns only {server.address}. For another server, give -http-addr.\n"
     )
+
+
+def test_a_reload_never_goes_on_to_another_server(capsys):
+    with scripted_server() as other, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        address = "http://user:secret@{}:{}".format(*closed.getsockname())
+        environ = {"CASERVER_HTTP_ADDR": address, "CASERVER_HTTP_SERVERS": f"{address} {other.address}"}
+        other.answers("", 200)
+        assert main(["reload"], environ) == 1
+
+    assert not other.asked
+    assert "secret" not in capsys.readouterr().err

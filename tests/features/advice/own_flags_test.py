@@ -2,11 +2,9 @@
 
 import pytest
 
-from caserver.cli.frame.failures import worded
-from caserver.cli.frame.own_flags import advising_with
-from caserver.client import UnexpectedResponse
+from caserver.common.net import error_headers
 from caserver.errors import Conflict, ErrorCode
-from caserver.remedies import run
+from caserver.remedies import outside, run
 from caserver.server.operations.request import Failure
 from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.operator.terminal import typed
@@ -32,6 +30,7 @@ async def test_the_note_of_a_list_gets_the_flags(place):
     ("line", "advice"),
     [
         ("roots renew-intermediate", "run: caserver rotate {}\n"),
+        ("connect ca renew-intermediate", "run: caserver rotate {})\n"),
         ("jwt-issuer rotate", "run: caserver jwt-issuer enable {}\n"),
         ("config set LeafKeyType=mldsa-65", "run: caserver config set PrivateKeyType=mldsa PrivateKeyBits=65 {}\n"),
     ],
@@ -45,14 +44,21 @@ async def test_the_remedy_in_a_refusal_gets_the_flags(place, line, advice):
 
 
 def test_only_the_commands_that_an_error_lists_get_the_flags():
-    error = Conflict('the name "`caserver rotate`" is barred').with_remedy(run("rotate"))
-    error = error.with_remedy(run("hosts").then(run("readmit", "a b"))).with_code(ErrorCode.NAME_BARRED, name="a b")
-    received = Failure.of(error).error
+    error = Conflict('the name "`caserver rotate`" is barred').with_remedy(run("hosts").then(run("readmit", "a b")))
+    error = Failure.of(error.with_code(ErrorCode.NAME_BARRED, name="a b")).error
 
-    with advising_with({"http-addr": "ca1:8500"}, ["http-addr"]):
-        printed = worded(UnexpectedResponse(409, received.detail, code=received.code, values=received.values))
+    with scripted_server() as server:
+        server.answers(error.detail, 409)
+        server.headers = error_headers.encode(error.code, error.values)
+        flag = f"-http-addr={server.address}"
+        printed = typed(["roots", flag], {}).text
 
-    assert printed == (
-        'the name "`caserver rotate`" is barred; run `caserver hosts -http-addr=ca1:8500`; '
-        "then run: caserver readmit 'a b' -http-addr=ca1:8500"
+    assert printed.endswith(
+        f"\"`caserver rotate`\" is barred; run `caserver hosts {flag}`; then run: caserver readmit 'a b' {flag}\n"
     )
+
+
+def test_a_replaced_remedy_takes_its_commands_along():
+    error = Conflict("it fails").with_remedy(run("rotate")).with_remedy(outside("wait"))
+
+    assert (error.detail, error.values) == ("it fails; wait", {})
