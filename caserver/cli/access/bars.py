@@ -27,8 +27,10 @@ def _bars(acl: ACL) -> list[BarAnswer]:
 def warn_of_barred_name(acl: ACL, name: str) -> None:
     """Warn that a host has got a barred name. Otherwise only the next run of an automation would show that."""
     with suppress(CommandFailed):  # the host has its name, so the command has succeeded
-        if any(each["Name"].lower() == name.lower() and "ReadmitTime" not in each for each in _bars(acl)):
-            remedy = run("readmit", name).given("if no attacker has the machine that had this name")
+        bars = [each for each in _bars(acl) if each["Name"].lower() == name.lower() and "ReadmitTime" not in each]
+        for bar in bars:
+            remedy = run("readmit", bar["ID"] if bars[1:] else name)
+            remedy = remedy.given("if no attacker has the machine that had this name")
             problem = f"the name {name} is barred, so `caserver invite -ensure` refuses it"
             complain(warning(f"{problem}; {with_own_flags_in(str(remedy), remedy.commands)}"))
 

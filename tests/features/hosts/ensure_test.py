@@ -304,6 +304,20 @@ async def test_a_readmission_names_only_a_barred_machine_with_the_same_name(flee
     assert "is still barred" in await run(f"readmit {NameBar(host.name, 0).id}")
 
 
+async def test_a_name_with_two_bars_has_a_readmission_for_each(fleet, world, run):
+    await machines.set_up(world)
+    *_, host = await machines.joined(world)
+    read(await fleet.ask({"host": host.name}))
+    await run(f"barred add -host-name={host.name.upper()}")
+    await run("invite web-2 -service=web")
+
+    first, second = re.findall(r"run: caserver (readmit .*)", await run(f"hosts update web-2 -new-name={host.name}"))
+    await run(first)
+    await run(second)
+
+    assert "No machine or subject is barred" in await run("barred")
+
+
 async def test_the_list_tells_confirmed_services_from_written_ones(fleet, world):
     await fleet.agent("a")
     await fleet.agent("b", confirms=False)
