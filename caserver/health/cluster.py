@@ -49,6 +49,8 @@ def tolerance(health: Health, checks: Iterable[Check], *, may_fail: str = "may f
     lost = sum(check.code == DATA_LOST for check in checks)
     if (spare := health["FailureTolerance"] - lost) > 0:
         return f"{spare} {may_fail}"
+    if spare < 0:
+        return "the CA can stop at any time"
     return "no other server may fail" if lost else "the next failure stops the CA"
 
 

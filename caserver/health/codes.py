@@ -70,7 +70,7 @@ CODES = READY_CODES | {
     ),
     "DatacenterDiffers": Code(
         "The servers differ in the setting `datacenter`. The leader writes its own into the SPIFFE ID of each leaf, and "
-        "refuses the requests of workload agents that name another one.",
+        "refuses the workload agents that use a server with another one.",
         outside(
             "give all servers the datacenter that your services expect in SPIFFE IDs, and restart the changed servers one at a time"
         ),

@@ -24,7 +24,7 @@ def check_reported(facts: Facts) -> list[Check]:
         (_of_ca, _of_this_server) if _are_complete(facts) else (former_reported.of_ca, former_reported.of_this_server)
     )
     of_ca, of_this_server = (list(rule(facts)) for rule in rules)
-    of_ca += (check_fault(CA, fault, facts.leader, facts) for fault in facts.of_leader)
+    of_ca += (check_fault(CA, fault, facts.leader, facts) for fault in (*facts.of_leader, *_datacenters(facts)))
     if facts.conditions:
         of_this_server += (
             check_fault(HERE, fault, facts.conditions[0].server, facts) for fault in _without_leader(facts)
@@ -60,7 +60,6 @@ def _of_ca(facts: Facts) -> Iterator[Check]:
         for fault in (
             *facts.of_state,
             *_plain_among_sealed(facts),
-            *_datacenters(facts),
             *_far_from_leader(facts, leader),
         )
     )
@@ -96,7 +95,10 @@ def _datacenters(facts: Facts) -> list[Fault]:
         if condition.datacenter:
             servers[condition.datacenter].append(condition.server)
     listed = "; ".join(f'"{name}" on {", ".join(sorted(each))}' for name, each in sorted(servers.items()))
-    reason = f"the servers differ in the setting datacenter ({listed}), so an election can change the SPIFFE IDs of new leaves"
+    reason = (
+        f"the servers differ in the setting datacenter ({listed}), so some workload agents may get no leaves, and an "
+        "election can change the SPIFFE IDs"
+    )
     return [Fault("DatacenterDiffers", reason)] if len(servers) > 1 else []
 
 

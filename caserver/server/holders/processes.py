@@ -175,7 +175,7 @@ class Processes:
         """Count an agent as connected while it calls without a valid token: a skip would cut it off.
 
         It fails once it has had the time to log in, or at once if a restore has dropped its host. Such calls prove no
-        identity, so an operator can still dismiss it.
+        identity, so an operator can dismiss it once its last report is old.
         """
         lasting = [each for each in calls if each.presence is not Presence.AWAY]
         if not lasting or self._is_dismissed(process.id, process.sighting):

@@ -39,9 +39,13 @@ async def test_a_server_without_its_files_keeps_running_while_the_others_are_unk
 
 
 @pytest.mark.parametrize("command", ["status", "doctor"])
-async def test_a_server_without_its_files_does_not_count_as_a_spare(site, command):
-    site.world.rafts["n2"].lost_files = ("raft.log",)
+@pytest.mark.parametrize(
+    ("lost", "margin"), [(["n2"], "no other server may fail"), (["n2", "n3"], "the CA can stop at any time")]
+)
+async def test_a_server_without_its_files_does_not_count_as_a_spare(site, command, lost, margin):
+    for server in lost:
+        site.world.rafts[server].lost_files = ("raft.log",)
 
     _, printed = await site.run(command)
 
-    assert "connected, leader n1; no other server may fail" in printed
+    assert f"connected, leader n1; {margin}" in printed

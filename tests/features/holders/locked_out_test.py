@@ -99,13 +99,23 @@ async def test_the_calls_count_for_each_token_that_an_agent_has_had(fleet):
 
 async def test_a_host_that_a_restore_has_dropped_fails_without_a_grace(fleet):
     backup = await machines.save(fleet.world)
-    await locked_out(fleet)
+    web = await fleet.checked("web-1", reporter=REPORTER)
+    web.is_running = False
     await machines.restore(fleet.world, backup)
 
     query = await knock(fleet)
 
     (failing,) = (each for each in (await fleet.survey())["Holders"] if each["IsFailing"])
     assert failing["Problem"].startswith("a restore has dropped its host")
+    query.cancel()
+
+
+async def test_an_agent_with_a_token_has_the_grace_too(fleet):
+    await fleet.stop(await fleet.reporting(await fleet.token(), reporter=REPORTER))
+
+    query = await knock(fleet)
+
+    assert (await fleet.survey())["Failing"] == 0
     query.cancel()
 
 
