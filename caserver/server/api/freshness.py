@@ -123,11 +123,20 @@ def _waiter(node: NodeView, call: Call, is_same: Callable[[], bool] | None) -> W
     options = call.options
     if is_same is None or call.send_sign is None or options.stale or options.consistent:
         return None
-    if not PAUSE_MIN <= options.wait < (longest := min(options.seconds("longest"), LONGEST_MAX)):
+    longest = min(options.seconds("longest"), LONGEST_MAX, _token_lasts(node, call))
+    if not PAUSE_MIN <= options.wait < longest:
         return None
     # At a whole second, the end shares the confirmation of the signs, and the logins that follow it share a commit.
     ends_at = math.ceil(node.clock.monotonic() + longest)
     return Waiter(call.send_sign, is_same, options.wait, ends_at, asyncio.get_running_loop().create_future())
+
+
+def _token_lasts(node: NodeView, call: Call) -> float:
+    """Return the seconds until the caller's token expires. A longer wait would hide that an agent can get no more leaves."""
+    with suppress(Unavailable):  # tokens cannot be checked, which does not matter while ACLs are off
+        if (token := node.gate.token(Caller(call.options.token))) and token.expires_at is not None:
+            return token.expires_at - node.gate.now()
+    return math.inf
 
 
 async def _wait(node: NodeView, options: Options, index_of: IndexOf, end: float) -> None:

@@ -179,7 +179,11 @@ ROUTES: tuple[Route, ...] = (
             Parameter(
                 "servers", "Names the servers in headers; waits only while X-Caserver-Servers-Index has this value."
             ),
-            Parameter("longest", "Sends a sign of life after each `wait`, for at most this long.", Duration),
+            Parameter(
+                "longest",
+                "Sends a sign of life after each `wait`, for at most this long, while the token is valid.",
+                Duration,
+            ),
             Parameter("digest", "With `longest`: the X-Caserver-Digest of the last answer."),
             Parameter("reporter", "The Reporter of the caller's reports; shows that this process is connected."),
             _HOLDER,

@@ -1,6 +1,7 @@
 """A sign of life stands for an answer: it comes only while the leader confirms that the answer would be the same."""
 
 import asyncio
+import json
 from contextlib import AsyncExitStack, asynccontextmanager
 from email.utils import parsedate_to_datetime
 
@@ -64,6 +65,16 @@ async def test_signs_carry_the_time_until_the_longest_wait_is_over(world: World)
 async def test_no_query_waits_longer_than_half_an_hour(world: World) -> None:
     async with waiting(world, await query(world, "wait=12m&longest=10h")) as reader:
         await world.clock.advance(1801)
+
+        assert await statuses(reader) == [100, 100, 200]
+
+
+async def test_no_query_outlasts_its_token(world: World) -> None:
+    created = await world.fetch("PUT", f"/v1/acl/token?token={MASTER}", body=b'{"ExpirationTTL": "60s"}')
+    token = json.loads(created.body)["SecretID"]
+
+    async with waiting(world, await query(world, f"wait=25s&longest=10m&token={token}")) as reader:
+        await world.clock.advance(601)
 
         assert await statuses(reader) == [100, 100, 200]
 
