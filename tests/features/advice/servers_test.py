@@ -242,3 +242,19 @@ async def test_a_server_with_another_datacenter_is_named_before_it_leads(place):
     )
 
     await Operator(place, Hand("give all servers the datacenter", partial(restart_with, "dc1"))).repair(DOCTOR)
+
+
+def test_a_wrong_ca_file_is_replaced_through_the_local_port(place, tmp_path):
+    node, file = place.terminal, tmp_path / "https-ca.pem"
+    file.write_text(node.get("/v1/connect/ca/roots?pem=true").text)
+    https = json.loads(node.config_file.read_text())["ports"]["https"]
+    environ = {
+        "CASERVER_HTTP_ADDR": f"https://{LOOPBACK}:{https}",
+        "CASERVER_CACERT": str(file),
+        "CASERVER_HTTP_TOKEN": MANAGEMENT,
+    }
+
+    line = re.search("`caserver (cluster https-ca .*?)`", typed(["roots"], environ).text)[1]
+    file.write_text(typed(line.replace("http://127.0.0.1:8500", node.url).split(), environ).text)
+
+    assert not typed(["roots"], environ).code
