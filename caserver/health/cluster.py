@@ -292,11 +292,11 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     if away := status.get("Away"):
         hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
         text = f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
-        yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away, "start the workload agent of {}"))
+        yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
         silent = status["Silent"]
         hosts = [host for host in status["Hosts"] if _is_silent(host, status)]
-        remedy = _return_or_delete(hosts, silent, "check that the agent of {} runs and reaches the servers")
+        remedy = _return_or_delete(hosts, silent)
         yield finding("HostsSilent", "hosts", f"{silent} of {total} have not logged in for an hour", remedy)
     elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
         text = f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
@@ -309,14 +309,14 @@ def _is_silent(host: HostAnswer, status: HostsStatus) -> bool:
     return (datetime.fromisoformat(status["Time"]) - datetime.fromisoformat(last)).total_seconds() > SILENT_AFTER
 
 
-def _return_or_delete(hosts: list[HostAnswer], count: int, repair: str) -> Remedy | None:
+def _return_or_delete(hosts: list[HostAnswer], count: int) -> Remedy | None:
     """Return the remedy with the name of the host, if it is only one and the status lists it."""
     if not count == len(hosts) == 1:
         return None
     if len(hosts[0].get("Machines", ())) > 1:  # its agent may run as another host
         return _end_shared_key(hosts[0])
     name = hosts[0].get("Name") or hosts[0]["ID"]
-    remedy = outside(repair.format(name)).otherwise(runbook("host-problem"))
+    remedy = outside(f"check that the agent of {name} runs and reaches the servers").otherwise(runbook("host-problem"))
     return remedy.otherwise(run("hosts delete", name), "only if the host no longer exists or has no service to run")
 
 

@@ -231,7 +231,9 @@ CODES = READY_CODES | {
     ),
     "HostsAway": Code(
         "Some hosts are out of contact. In the first minute after a restart or an election, they may still reconnect.",
-        outside("start their workload agents, or delete the hosts that no longer exist").otherwise(_HOST_PROBLEM),
+        outside(
+            "check that their workload agents run and reach the servers, or delete the hosts that no longer exist"
+        ).otherwise(_HOST_PROBLEM),
         WARNING,
     ),
     "HostsSilent": Code(

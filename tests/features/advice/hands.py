@@ -11,7 +11,7 @@ REPAIRS = {
     Obstacle.SECRET_REJECTED: r"correct the configuration of Envoy",
     Obstacle.NOT_LOADED: r"read the log of the program, and correct its configuration",
 }
-STARTS_AGENT = r"start (its|the|their) (workload )?agents?|start (the|these) holders|check that (its|the) agent runs"
+STARTS_AGENT = r"start (its|the|their) (workload )?agents?|start (the|these) holders|check that (its|the|their) (workload )?agents?( of \S+)? run"
 
 
 def hands_at(*agents):

@@ -208,7 +208,7 @@ async def test_a_holder_that_is_away_with_a_copied_key_has_the_remedy_of_that_ke
         await place.fleet.reporting(await place.fleet.holder("db", (await log_in(copy)).reveal(), ""))
     )
     assert "revoke would not finish" in (said := await place.run("caserver doctor"))
-    assert "start the workload agent" not in said
+    assert "check that the agent of" not in said
     assert "to replace the key of db-1" in " ".join((await place.run("caserver holders")).split())
 
     await place.run("caserver hosts delete db-1")

@@ -161,7 +161,7 @@ async def test_a_job_that_runs_once(place, stolen):
 
     again = Hand(r"run it again|repeat the command that got", run_job)
 
-    await Operator(place, again, Hand("^start the workload agent of", start_agent)).repair()
+    await Operator(place, again, Hand("^check that the agent of", start_agent)).repair()
 
     require_refusals(place, stolen)
 
