@@ -68,7 +68,7 @@ class CallFailed(ActionFailed):
     cause: ClientError
 
     def __init__(self, action: Phrase | None, cause: ClientError, api: API) -> None:
-        super().__init__(action, cause)
+        super().__init__(action, _with_own_flags(cause))
         self.api = api
 
 
@@ -132,7 +132,7 @@ class API:
         try:
             return self.client.call(method, path, query=merged, body=body, into=into, idempotency_key=idempotency_key)
         except ClientError as exc:
-            raise CallFailed(failure, _with_own_flags(exc), self) from exc
+            raise CallFailed(failure, exc, self) from exc
 
     def send(
         self,

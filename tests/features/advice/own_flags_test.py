@@ -43,7 +43,8 @@ async def test_the_remedy_in_a_refusal_gets_the_flags(place, line, advice):
     assert printed.text.endswith(advice.format(flag))
 
 
-def test_only_the_commands_that_an_error_lists_get_the_flags():
+@pytest.mark.parametrize("command", ["roots", "cluster remove -id=ca3"])
+def test_only_the_commands_that_an_error_lists_get_the_flags(command):
     error = Conflict('the name "`caserver rotate`" is barred').with_remedy(run("hosts").then(run("readmit", "a b")))
     error = Failure.of(error.with_code(ErrorCode.NAME_BARRED, name="a b")).error
 
@@ -51,7 +52,7 @@ def test_only_the_commands_that_an_error_lists_get_the_flags():
         server.answers(error.detail, 409)
         server.headers = error_headers.encode(error.code, error.values)
         flag = f"-http-addr={server.address}"
-        printed = typed(["roots", flag], {}).text
+        printed = typed([*command.split(), flag], {}).text
 
     assert printed.endswith(
         f"\"`caserver rotate`\" is barred; run `caserver hosts {flag}`; then run: caserver readmit 'a b' {flag}\n"
