@@ -11,7 +11,7 @@ from caserver.common.former_sentences.errors import code_of_answer
 from caserver.errors import ErrorCode, known_code
 
 # The address replaces that of the environment, where the same failure would follow.
-PRINT_CA = "with tls.auto, `caserver cluster https-ca -http-addr=http://127.0.0.1:8500` prints it on a server with that local port"
+PRINT_CA = "with tls.auto, `caserver cluster https-ca -http-addr=http://127.0.0.1:8500` on a server prints it (8500 is ports.http)"
 
 
 class ConnectionCode(StrEnum):

@@ -49,7 +49,7 @@ def tolerance(health: Health, checks: Iterable[Check], *, may_fail: str = "may f
     lost = sum(check.code == DATA_LOST for check in checks)
     if (spare := health["FailureTolerance"] - lost) > 0:
         return f"{spare} {may_fail}"
-    if spare < 0:
+    if lost and 2 * lost >= len(health["Servers"]):
         return "the CA can stop at any time"
     return "no other server may fail" if lost else "the next failure stops the CA"
 

@@ -181,7 +181,7 @@ ROUTES: tuple[Route, ...] = (
             ),
             Parameter(
                 "longest",
-                "Sends a sign of life after each `wait`, for at most this long, while the token is valid.",
+                "Sends a sign of life after each `wait`, for at most this long, and until the token expires.",
                 Duration,
             ),
             Parameter("digest", "With `longest`: the X-Caserver-Digest of the last answer."),

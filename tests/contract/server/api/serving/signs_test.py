@@ -69,7 +69,7 @@ async def test_no_query_waits_longer_than_half_an_hour(world: World) -> None:
         assert await statuses(reader) == [100, 100, 200]
 
 
-async def test_no_query_outlasts_its_token(world: World) -> None:
+async def test_the_signs_end_when_the_token_expires(world: World) -> None:
     created = await world.fetch("PUT", f"/v1/acl/token?token={MASTER}", body=b'{"ExpirationTTL": "60s"}')
     token = json.loads(created.body)["SecretID"]
 
