@@ -57,9 +57,9 @@ def test_a_new_cluster_with_one_wrong_secret(tmp_path):
         list_secrets(ca3, keygen())
         cluster.start()
 
-        # Until ca1 has heard ca2, it rightly lists ca2 first.
-        reason = fault_with(f"missing: ca3 (it {EVIDENCE} ca1)", ca1, "NotFounded")
-        assert "copy the cluster_secret of ca1 to ca3 as the first secret, keep the present" in reason
+        # The advice has this form only when both connections between ca1 and ca2 are open.
+        advice = "copy the cluster_secret of ca1 to ca3 as the first secret, keep the present"
+        reason = fault_with(f"missing: ca3 (it {EVIDENCE} ca1); {advice}", ca1, "NotFounded")
         assert "without -rejoin" not in reason
         assert "copy" not in fault_with("compare cluster_secret on ca1, ca2 and ca3", ca3, "NotFounded")
 
