@@ -10,7 +10,7 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from caserver.errors import ProviderRefused, ProviderUnavailable
-from caserver.remedies import Remedy, outside
+from caserver.remedies import Remedy, outside, run
 from caserver.server.providers.vault.answers import Answer
 
 
@@ -34,6 +34,11 @@ def failed(address: str, answer: Answer, health: Answer) -> ProviderUnavailable:
     if answer.is_foreign:
         remedy = outside(f"check that Vault runs behind {address}, and read the log of the proxy there")
         return unavailable(address, f"failed with status {answer.status}, in an answer that is not Vault's own", remedy)
+    if answer.says("requested usage issuing-certificates"):  # Vault does not log this
+        remedy = run("roots renew-intermediate").given("if it is the intermediate")
+        other = outside("give it the usage issuing-certificates again, or make another root the default issuer")
+        problem = "has an issuer that may not sign: it is revoked, or lacks the usage issuing-certificates"
+        return unavailable(address, problem, remedy.otherwise(other, "if it is the root"))
     remedy = outside(f"read the log of Vault at {address}")
     if health.data.get("standby") is True:
         remedy = _active_server(address).otherwise(remedy, "if it has one")

@@ -22,6 +22,7 @@ STANDBY = 200, {"initialized": True, "sealed": False, "standby": True}
 SEALED = 503, {"initialized": True, "sealed": True, "standby": True}
 EMPTY = 501, {"initialized": False, "sealed": True, "standby": True}
 FAILS = 500, {"errors": ["internal error"]}
+REVOKED = 500, {"errors": ["requested usage issuing-certificates for issuer [id:1] but only had usage read-only"]}
 DENIED = 403, {"errors": ["permission denied"]}
 
 
@@ -51,6 +52,7 @@ async def ask(reply, health, path=""):
         ((503, PAGE), (503, PAGE), "failed with status 503, in an answer that is not Vault's own", "check that Vault runs"),
         ((501, PAGE), (501, PAGE), "failed with status 501, in an answer that is not Vault's own", "check that Vault runs"),
         (FAILS, ACTIVE, "failed with status 500", "read the log of Vault at URL"),
+        (REVOKED, ACTIVE, "has an issuer that may not sign: it is revoked, or lacks the usage issuing-certificates", "if it is the"),
         (FAILS, STANDBY, "failed with status 500", "check that the cluster of Vault at URL has a quorum"),
         ((429, {"errors": ["rate limit quota exceeded"]}), ACTIVE, "refuses requests: its rate limit is reached", "raise"),
         ((429, PAGE), ACTIVE, "refuses requests with status 429", "read the logs"),
