@@ -26,7 +26,9 @@ UPKEEP_CODES = {"CleanupOwed", "IntermediateExpiring"}  # they have a grace only
 _REPAIR_KEY_SET = outside("let the servers reach that address, or correct it in the auth method").then(
     run("doctor", to="fetch the keys at once")
 )
-_SAME_PORT = outside("make forward_port in the `peer` blocks equal on all servers")
+_SAME_PORT = outside(
+    "undo any change of forward_port in the `peer` blocks, make them equal on all servers, and restart the corrected server"
+)
 _FETCH_ROOTS = outside("let them fetch /v1/connect/ca/roots again, or restart them")
 _REPLACE = run("forecast", to="see how to replace it")
 _HOST_PROBLEM = runbook("host-problem")
