@@ -18,7 +18,8 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed, sealed_key_id
 
 _LIST_AND_RELOAD = outside(
-    "list the secret of the cluster that saved it after the current one on every server, reload them, and restore again"
+    "check that this is the right file, because the backup of another cluster replaces this CA; then list the secret of the "
+    "cluster that saved it after the current one on every server, reload them, and restore again, first with -dry-run"
 )
 
 
