@@ -14,12 +14,15 @@ _CAUSES = {
     "NoLeader": ("NotFounded", "NotListed"),
     "CANotInitialized": ("CATrouble", *WITHOUT_LEADER, "ClockSkew"),
     "ChainsRejected": ("CANotInitialized",),
+    "VaultIssuerMissing": ("VaultRootChanged",),
+    "IntermediateExpiring": ("VaultRootChanged",),
+    "SigningFails": ("VaultIssuerMissing",),
     "RenewalFails": (*OUTAGES, "VaultTokenRejected", "VaultTokenExpiring", "IntermediateExpiring", "RotationFailed"),
 }
 # Without a leader, no backup is confirmed and no host logs in. And no advised command would work.
 _FOLLOW_LOST_LEADER = {"BackupOverdue", "HostsAway", "HostsSilent", "HoldersUnknown"}
 # These have their own remedy, which works only after the repair of other problems.
-_LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "SigningFails", "CannotSignAsLeader"}
+_LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "CannotSignAsLeader"}
 
 
 def with_causes(checks: Sequence[Check], *, is_led: bool = True) -> list[Check]:

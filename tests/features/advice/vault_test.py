@@ -195,3 +195,16 @@ async def test_the_plan_of_a_restore_names_the_token_that_returns(vault, tmp_pat
 
     assert re.search(r"(?m)^setting +Token +changes +the value from the backup", plan), plan
     assert not any((tmp_path / name).read_text().strip() in plan for name in ("former", "present"))
+
+
+@pytest.mark.parametrize("look", [STATUS, DOCTOR])
+async def test_a_vault_that_has_lost_its_engines(vault, look):
+    for path in (vault.root, vault.intermediate):
+        vault.server.ask("DELETE", f"sys/mounts/{path}")
+    await vault.place.wait(60)
+
+    checked = Hand("Check the remaining programs", lambda: None)  # there are none
+
+    operator = await repair(vault, checked, look=look, facts=["lost for good"])
+
+    assert operator.typed[0] == "caserver rotate -force-without-cross-signing"

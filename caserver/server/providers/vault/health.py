@@ -25,6 +25,8 @@ from caserver.server.providers.vault.tokens import TokenKeeper
 
 HEALTHY_INTERVAL = 5.0  # seconds; a check sends two small requests
 PROBLEM_INTERVAL = 2.0  # seconds
+_NEW_ROOT = run("rotate -force-without-cross-signing")
+_NEW_ROOT_ELSEWHERE = outside("give another RootPKIPath to `caserver config set -force-without-cross-signing`")
 
 
 async def reload_certificates(session: VaultSession) -> list[Fault]:
@@ -120,7 +122,7 @@ class HealthCheck:
         above = await self.root.default_chain() if self.chain.intermediates else ""
         is_successor = "".join(self.chain.root.split()) in "".join(above.split())
         if not is_kept and not is_successor:
-            return self._restore(run("rotate -force-without-cross-signing"))
+            return self._restore()
         use = run("roots renew-intermediate" if is_successor else "rotate", to="use the new default")
         return use.otherwise(self._make_default(), "if the new default is a mistake") if is_kept else use
 
@@ -129,23 +131,23 @@ class HealthCheck:
         words = ["vault", "write", *namespace, f"{self.root.path}/config/issuers", f"default={self.root_issuer_id}"]
         return outside(f"make the issuer in use the default, with `{shlex.join(words)}`")
 
-    def _restore(self, override: Remedy) -> Remedy:
+    def _restore(self, override: Remedy = _NEW_ROOT) -> Remedy:
         condition = "only if its key is lost for good, and services may reject new leaves until they have the new root"
         restore = outside(f"restore the engine {self.root.full_path} in Vault, with the issuer in use")
         return restore.otherwise(override, condition)
 
     async def _without_default(self, refusal: ProviderRefused | None = None) -> Fault:
-        problem = (await self.root.mount()).problem
+        mount = await self.root.mount()
+        problem = mount.problem
         if refusal and not problem:
             return Fault.of("VaultRefused", refusal)
         cause = problem or f"{self.root.path} has no default issuer"
         if not problem and await self._is_kept():
             return Fault("VaultRootChanged", cause, self._make_default())
         effect = f"the active root {describe(self.chain.root).id} can sign neither intermediates nor other roots"
-        override = outside(
-            "set another RootPKIPath with ForceWithoutCrossSigning = true before the intermediate expires"
-        )
-        return Fault("VaultRootChanged", f"{cause}, so {effect}", self._restore(override))
+        is_taken = bool(mount.kind) and not mount.is_pki
+        remedy = self._restore(_NEW_ROOT_ELSEWHERE if is_taken else _NEW_ROOT)
+        return Fault("VaultRootChanged", f"{cause}, so {effect}", remedy)
 
     def _check_expiry(self, now: datetime) -> list[Fault]:
         expires = describe(self.intermediate_pem).not_after

@@ -228,7 +228,7 @@ async def test_a_replaced_root_engine_is_reported_and_signing_continues(vault: V
     health = await provider.check_health(now())
     assert codes(health) == ["VaultRootChanged"]
     assert f"{root} is a kv engine" in health.problems[0].text
-    assert "ForceWithoutCrossSigning" in health.problems[0].text
+    assert "another RootPKIPath to `caserver config set -force-without-cross-signing`" in health.problems[0].text
     assert await signs(provider)
 
 
