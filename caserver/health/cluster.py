@@ -46,10 +46,11 @@ REMEDIES = {name: str(usual_remedy(name)) for name in READY_CODES}
 
 def tolerance(health: Health, checks: Iterable[Check], *, may_fail: str = "may fail") -> str:
     """Say how many servers may fail. A server that has lost its data still votes, but can end at any time."""
-    lost = sum(check.code == DATA_LOST for check in checks)
+    voting = {each["Name"] for each in health["Servers"] if each["Healthy"] and each["Voter"]}
+    lost = len({check.subject for check in checks if check.code == DATA_LOST} & voting)
     if (spare := health["FailureTolerance"] - lost) > 0:
         return f"{spare} {may_fail}"
-    if lost and 2 * lost >= len(health["Servers"]):
+    if spare < 0:
         return "the CA can stop at any time"
     return "no other server may fail" if lost else "the next failure stops the CA"
 

@@ -18,10 +18,11 @@ DATA_LOST = "DataLost"
 
 def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
     """Return the finding for a fault that ``server`` has reported."""
-    remedy = _with_precautions(fault, fault.remedy or usual_remedy(fault.code, server), facts)
+    text = f"{fault.code}: {fault.reason}"
     if fault.code == DATA_LOST:
-        remedy = _replace_data(server, facts)
-    return finding(fault.code, name, f"{fault.code}: {fault.reason}", remedy, lasted=fault.lasted)
+        return finding(fault.code, name, text, _replace_data(server, facts), lasted=fault.lasted, subject=server)
+    remedy = _with_precautions(fault, fault.remedy or usual_remedy(fault.code, server), facts)
+    return finding(fault.code, name, text, remedy, lasted=fault.lasted)
 
 
 def _replace_data(server: str, facts: Facts) -> Remedy:

@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from tests.features.health.site import DOWN, site_of
 
@@ -49,3 +50,11 @@ async def test_a_server_without_its_files_does_not_count_as_a_spare(site, comman
     _, printed = await site.run(command)
 
     assert f"connected, leader n1; {margin}" in printed
+
+
+@pytest.mark.parametrize(("lost", "margin"), [("n2", "the CA can stop at any time"), ("n3", "the next failure stops")])
+async def test_a_server_that_lags_and_one_without_its_files_count_once_each(site, lost, margin):
+    site.world.rafts["n1"].unhealthy["n3"] = replace(DOWN, connected=True)
+    site.world.rafts[lost].lost_files = ("raft.log",)
+
+    assert f"; {margin}" in str(await site.while_time_passes(site.checks()))
