@@ -208,3 +208,20 @@ async def test_a_vault_that_has_lost_its_engines(vault, look):
     operator = await repair(vault, checked, look=look, facts=["lost for good"])
 
     assert operator.typed[0] == "caserver rotate -force-without-cross-signing"
+
+
+async def test_a_revoked_root_is_replaced(vault):
+    vault.server.ask("POST", f"{vault.root}/issuer/default/revoke", {})
+
+    def make_default():
+        root = {"common_name": "next", "key_type": "ec", "ttl": "87000h"}
+        issuer = vault.server.ask("POST", f"{vault.root}/root/generate/internal", root)["issuer_id"]
+        vault.server.ask("POST", f"{vault.root}/config/issuers", {"default": issuer})
+
+    refusal = (await vault.place.type(["roots", "renew-intermediate"])).text
+    make_default()
+    await vault.place.run(
+        re.search("only if the root is revoked.* another root the default.*`(caserver .*?)`", refusal)[1]
+    )
+
+    assert (await vault.place.callers[0].renew()).status == 200

@@ -25,7 +25,8 @@ from caserver.server.providers.vault.tokens import TokenKeeper
 
 HEALTHY_INTERVAL = 5.0  # seconds; a check sends two small requests
 PROBLEM_INTERVAL = 2.0  # seconds
-_NEW_ROOT = run("rotate -force-without-cross-signing")
+_FORCED = "rotate -force-without-cross-signing"
+_NEW_ROOT = run(_FORCED, to="generate a self-signed root (unless you first put another issuer of your own there)")
 _NEW_ROOT_ELSEWHERE = outside("give another RootPKIPath to `caserver config set -force-without-cross-signing`")
 
 
@@ -122,7 +123,7 @@ class HealthCheck:
         above = await self.root.default_chain() if self.chain.intermediates else ""
         is_successor = "".join(self.chain.root.split()) in "".join(above.split())
         if not is_kept and not is_successor:
-            return self._restore()
+            return self._restore(run(_FORCED))
         use = run("roots renew-intermediate" if is_successor else "rotate", to="use the new default")
         return use.otherwise(self._make_default(), "if the new default is a mistake") if is_kept else use
 
@@ -131,7 +132,7 @@ class HealthCheck:
         words = ["vault", "write", *namespace, f"{self.root.path}/config/issuers", f"default={self.root_issuer_id}"]
         return outside(f"make the issuer in use the default, with `{shlex.join(words)}`")
 
-    def _restore(self, override: Remedy = _NEW_ROOT) -> Remedy:
+    def _restore(self, override: Remedy) -> Remedy:
         condition = "only if its key is lost for good, and services may reject new leaves until they have the new root"
         restore = outside(f"restore the engine {self.root.full_path} in Vault, with the issuer in use")
         return restore.otherwise(override, condition)

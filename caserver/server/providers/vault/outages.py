@@ -36,9 +36,11 @@ def failed(address: str, answer: Answer, health: Answer) -> ProviderUnavailable:
         return unavailable(address, f"failed with status {answer.status}, in an answer that is not Vault's own", remedy)
     if answer.says("requested usage issuing-certificates"):  # Vault does not log this
         remedy = run("roots renew-intermediate").given("if it is the intermediate")
-        other = outside("give it the usage issuing-certificates again, or make another root the default issuer")
+        remedy = remedy.otherwise(outside("give it that usage again"), "if it is the root and is not revoked")
+        new_root = outside("make another root the default issuer").then(run("rotate -force-without-cross-signing"))
+        condition = "only if the root is revoked, and services may reject new leaves until they have the new root"
         problem = "has an issuer that may not sign: it is revoked, or lacks the usage issuing-certificates"
-        return unavailable(address, problem, remedy.otherwise(other, "if it is the root"))
+        return unavailable(address, problem, remedy.otherwise(new_root, condition))
     remedy = outside(f"read the log of Vault at {address}")
     if health.data.get("standby") is True:
         remedy = _active_server(address).otherwise(remedy, "if it has one")
