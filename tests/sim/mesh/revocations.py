@@ -218,7 +218,13 @@ class Revocations:
             self._check_listed(listed, has_unknown=bool(result["Unknown"]))
         else:
             passed = [program for program in listed if force or _is_skipped(result, program)]
+            passed += [program for program in self._programs if self._was_cut_off(result, program)]
             self._check_effect([program for program in self._holders() if program not in passed])
+
+    def _was_cut_off(self, result: Result, program: Service) -> bool:
+        """Whether a program had no listed root when the revocation began, and the result says so."""
+        named = {"Behind": result.get("CutOff", {}).get("Named", ())}
+        return self._roots.get(program) == set() and bool(_entries(named, program))
 
     def _can_judge(self) -> bool:
         world = self._world
