@@ -100,12 +100,17 @@ def test_the_page_forgets_the_token_at_logout(cluster: Cluster, browser: Browser
 
 def test_the_head_shows_the_verdict_of_the_servers(cluster: Cluster, browser: Browser) -> None:
     node = cluster.nodes[1]
-    report = node.get(CHECKS, token=MANAGEMENT).json()
     with opened(browser, node) as page:
         title = page.get_by_role("heading", level=1)
-        expect(title).to_have_text(report["Headline"].rstrip("."))
+
+        def agrees() -> bool | None:
+            """Ask anew each time: a further warning appears when the holders of the fetched leaves count as away."""
+            report = node.get(CHECKS, token=MANAGEMENT).json()
+            shown = title.inner_text(), page.locator("[data-code]").count()
+            return shown == (report["Headline"].rstrip("."), len(report["Findings"])) or None
+
+        wait_for("the verdict of the servers on the page", agrees)
         expect(title).to_have_class("warn")
-        expect(page.locator("[data-code]")).to_have_count(len(report["Findings"]))
         expect(page.locator("[data-code=NotForProduction][data-severity=warning]")).to_contain_text(["not serve HTTPS"])
         expect(page.locator("#lead")).to_contain_text("is due in")
 
