@@ -60,8 +60,8 @@ def hand_over(cluster, node):
     """Make a server the leader. Just after its start it may not have caught up, and the command then asks for a repetition."""
 
     def attempt():
-        at(node, f"caserver cluster transfer-leader -id={node.name}")
-        return cluster.leader() is node or None
+        failed = at(node, f"caserver cluster transfer-leader -id={node.name}").code
+        return (not failed and cluster.leader() is node) or None
 
     wait_for(f"{node.name} to lead", attempt)
 
