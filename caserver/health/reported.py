@@ -57,11 +57,7 @@ def _of_ca(facts: Facts) -> Iterator[Check]:
                 yield check_fault(CA, named, other.server, facts)
     yield from (
         check_fault(CA, fault, leader, facts)
-        for fault in (
-            *facts.of_state,
-            *_plain_among_sealed(facts),
-            *_far_from_leader(facts, leader),
-        )
+        for fault in (*facts.of_state, *_plain_among_sealed(facts), *_far_from_leader(facts, leader))
     )
 
 

@@ -124,10 +124,14 @@ async def test_a_revoked_token_in_the_configuration(vault, tmp_path):
     await repair(vault, Hand(r"(write|put|save|create) a (new|valid) (Vault )?token", write_token))
 
 
-async def test_a_rotation_within_vault(vault):
+def make_another_root_the_default(vault):
     root = {"common_name": "next", "key_type": "ec", "ttl": "87000h"}
     issuer = vault.server.ask("POST", f"{vault.root}/root/generate/internal", root)["issuer_id"]
     vault.server.ask("POST", f"{vault.root}/config/issuers", {"default": issuer})
+
+
+async def test_a_rotation_within_vault(vault):
+    make_another_root_the_default(vault)
 
     operator = await repair(vault)
 
@@ -213,13 +217,8 @@ async def test_a_vault_that_has_lost_its_engines(vault, look):
 async def test_a_revoked_root_is_replaced(vault):
     vault.server.ask("POST", f"{vault.root}/issuer/default/revoke", {})
 
-    def make_default():
-        root = {"common_name": "next", "key_type": "ec", "ttl": "87000h"}
-        issuer = vault.server.ask("POST", f"{vault.root}/root/generate/internal", root)["issuer_id"]
-        vault.server.ask("POST", f"{vault.root}/config/issuers", {"default": issuer})
-
     refusal = (await vault.place.type(["roots", "renew-intermediate"])).text
-    make_default()
+    make_another_root_the_default(vault)
     await vault.place.run(
         re.search("only if the root is revoked.* another root the default.*`(caserver .*?)`", refusal)[1]
     )
