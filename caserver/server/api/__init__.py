@@ -6,7 +6,7 @@
 * ``options``: query parameters, and where the token is read from. ``status``: the HTTP status and text of each error.
 * ``freshness``: stale and consistent reads, and blocking queries. ``shared_waits``: lets equal queries share one task.
 * ``signs``: signs of life during a long query. ``leader_watch``: ends the queries of a server that has lost its leader.
-* ``attendance``: counts a waiting query as a connected holder, or makes its agent log in.
+* ``contacts``: counts a waiting query as a connected holder, or makes its agent log in.
   ``consent``: the parameters that override a trial of ML-DSA. ``cas``: the parameter of a conditional write.
 * ``checks/``: the verdict on health. ``metrics``: collects the values of the metrics.
   ``page_files``: loads the files of the page.

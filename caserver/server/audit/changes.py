@@ -89,7 +89,7 @@ from caserver.server.state.stored.commands import (
     SetTrial,
 )
 from caserver.server.state.stored.federation import Partner
-from caserver.server.state.stored.holders import Steering
+from caserver.server.state.stored.holders import JobUpdate
 from caserver.server.state.stored.login import AuthMethod, BindingRule, Claim, Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
 from caserver.server.state.stored.model import CAState
@@ -261,19 +261,19 @@ def _revocation_subject(command: Command) -> dict[str, Any]:
     match command:
         case BeginRevocation(stolen=stolen, root_ids=root_ids):
             barred = {"barred": _principal(stolen.login)} if stolen.bars_login and stolen.login else {}
-            course = _course(command.steering) if isinstance(command, BeginSteeredRevocation) else {}
-            return {"revoked": str(stolen), "roots": root_ids, **barred, **course}
-        case SteerRevocation(steering=steering):
-            return _course(steering)
-        case DismissProcesses(title=title, excusal=excusal):
-            return {"dismissed": title, "processes": len(excusal.ids)}
+            job = _of_update(command.update) if isinstance(command, BeginSteeredRevocation) else {}
+            return {"revoked": str(stolen), "roots": root_ids, **barred, **job}
+        case SteerRevocation(update=update):
+            return _of_update(update)
+        case DismissProcesses(title=title, exemption=exemption):
+            return {"dismissed": title, "processes": len(exemption.ids)}
         case _:
             return {}
 
 
-def _course(steering: Steering) -> dict[str, Any]:
-    settle = {} if steering.settle is None else {"settle": f"{steering.settle:g}s"}
-    return {"on_hold": steering.is_held, "skipped": len(steering.skip.ids), "delivered": steering.delivered, **settle}
+def _of_update(update: JobUpdate) -> dict[str, Any]:
+    settle = {} if update.settle is None else {"settle": f"{update.settle:g}s"}
+    return {"on_hold": update.is_held, "skipped": len(update.skip.ids), "delivered": update.delivered, **settle}
 
 
 def _settings(topic: _Topic, subject: Mapping[str, Any], state: CAState) -> Mapping[str, object]:  # noqa: C901, PLR0911 - one case for each topic

@@ -107,7 +107,7 @@ def summary_of_peer(fields: Mapping[str, object]) -> Summary | None:
 def _words(command: c.Command, before: CAState) -> str:
     """Return the words for a command. Some commands can also do the opposite of their usual effect."""
     match command:
-        case SteerRevocation() if command.steering.is_held:
+        case SteerRevocation() if command.update.is_held:
             return "put the revocation on hold"
         case c.SetDenied(denied=True):
             return "denied new leaves to service {it}"

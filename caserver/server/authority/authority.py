@@ -64,7 +64,7 @@ from caserver.server.authority.rotation.signing_request import SigningRequest
 from caserver.server.authority.upgrade import finish_upgrade
 from caserver.server.authority.upkeep.cleanups import Cleanups
 from caserver.server.authority.upkeep.forecast import forecast
-from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper, FailureKeeper
+from caserver.server.authority.upkeep.holder_facts import ExemptionKeeper, FailureKeeper
 from caserver.server.authority.upkeep.maintenance import Maintenance
 from caserver.server.authority.upkeep.needed_keys import AskBackups
 from caserver.server.authority.upkeep.provider_health import Ability, ProviderHealth
@@ -252,7 +252,7 @@ class Authority:
             clock=clock,
         )
         self._dismissals = Dismissals(census=census, clock=clock)
-        self._keepers = [FailureKeeper(log, records, clock), ExcusalKeeper(log, records, clock, census)]
+        self._keepers = [FailureKeeper(log, records, clock), ExemptionKeeper(log, records, clock, census)]
         self._signing_request = SigningRequest(
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )

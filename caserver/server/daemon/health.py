@@ -27,7 +27,7 @@ from caserver.server.operations.ca import Expiry
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log, Raft
 from caserver.server.replication.selectors import leader_of
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from caserver.server.state.machine.sealing import keys_in_state
 from caserver.server.state.stored.model import CAState
 
@@ -248,12 +248,12 @@ def trust_faults(state: CAState) -> list[Fault]:
 
 def _unfinished(state: CAState) -> Fault:
     danger = "services still accept stolen leaves"
-    course = course_of(state)
-    if course and not course.is_held:
+    job = job_of(state)
+    if job and not job.is_held:
         return Fault(
             "RevocationUnfinished", f"{danger}; the leader finishes the revocation when the holders have followed"
         )
-    hold = "; the revocation is on hold" if course else ""
+    hold = "; the revocation is on hold" if job else ""
     return Fault("RevocationUnfinished", danger + hold, run("revoke -continue"))
 
 

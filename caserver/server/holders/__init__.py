@@ -5,7 +5,7 @@ leaf of a service. It has one or more **processes** (``holding``), and is as far
 
 **The sources.** The ``records`` are not in the log. ``node.receipts`` passes them to the other servers, and from level 5 on
 ``node.record_keeper`` to the disk, so they outlast a restart of all servers. They are lost in a new cluster from a backup, and in an
-offline recovery. The state outlasts those, too; ``authority.upkeep.holder_facts`` keeps its failures and excusals up to date.
+offline recovery. The state outlasts those, too; ``authority.upkeep.holder_facts`` keeps its failures and exemptions up to date.
 
 ==============  ===========================================  ==========================================================
 Source          Proves                                       Lasts
@@ -15,7 +15,7 @@ stranded leaf   a holder was behind at a withdrawal          in the state, until
 ``receipt``     a leaf was sent, also from a cache           in the records, until that leaf expires
 ``tallies``     no leaf lacks a receipt                      in the records, until those leaves expire
 ``reported``    which roots and which chain are in effect    in the records; a connected agent sends it again
-``attendance``  a process is connected; its services         in the records; a contact ends when its server stops
+``contacts``    a process is connected; its services         in the records; a contact ends when its server stops
 ``failures``    the last report of an agent was a failure    in the state, until its next report or the end of its leaf
 dismissal       an operator has declared a process gone      in the state, until its leaves expire
 skip            one revocation may go on without a process   in the state, until a restore or a further revocation
@@ -27,7 +27,7 @@ skip            one revocation may go on without a process   in the state, until
    reports with another token.
 2. A report wins over a receipt, because a leaf that was sent is not yet in use. A receipt wins over the ledger.
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
-4. A call wins over an earlier dismissal, skip or shutdown (``excusals``), also if only the state shows that call.
+4. A call wins over an earlier dismissal, skip or shutdown (``exemptions``), also if only the state shows that call.
    Silence changes nothing but the presence. A call without a valid token (``unrecognized``) does not end a dismissal.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
 6. A leaf without any holder makes the result unknown (``doubts``). No skip gets past that. The same holds for a leaf in the

@@ -19,7 +19,7 @@ from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.pods import PodReceipt, named_signers
-from caserver.server.holders.presence import Coverage, Sighting
+from caserver.server.holders.presence import Coverage, LastSeen
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Reported
 from caserver.server.state.stored.model import CAState, LeafBatch
@@ -70,7 +70,7 @@ class Census(Doubts):
     under_active: Doubts = field(default_factory=Doubts)  # they will matter in the next change
     gone: list[Holding] = field(default_factory=list)  # holders with a process that is gone
     nameless: list[Holding] = field(default_factory=list)  # stand for the leaves without a record of their holders
-    hosts: dict[str, Sighting] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
+    hosts: dict[str, LastSeen] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
     coverage: Coverage = field(default_factory=Coverage)
     presence_lasts: float = inf  # seconds until time alone may change the presence of a holder
     number: int = 0  # of the last record that it has read

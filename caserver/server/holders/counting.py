@@ -19,8 +19,8 @@ from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
 from caserver.server.holders.announcements import announced_reports
-from caserver.server.holders.attendance import LINGER, Attendance
 from caserver.server.holders.census import AT_ONCE, Census, Lag
+from caserver.server.holders.contacts import LINGER, ContactRecord
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
@@ -51,7 +51,7 @@ def count_holders(
     restored_at: int,
     now: int,
     complete: Collection[str] = (),
-    contacts: Iterable[Attendance] = (),
+    contacts: Iterable[ContactRecord] = (),
 ) -> Steps[None]:
     """Fill a census that has only the facts of pods and of this server.
 
@@ -163,7 +163,7 @@ class _Count:
         else:  # a later leaf does not prove that it has dropped the root
             self._withdrawn[key, reporter] = tag_of_id(leaf.root_id)
 
-    def read_contacts(self, contacts: Iterable[Attendance]) -> Iterator[None]:
+    def read_contacts(self, contacts: Iterable[ContactRecord]) -> Iterator[None]:
         """Find out which processes are connected."""
         for done, record in enumerate(contacts, 1):
             self._processes.add(record)
@@ -255,8 +255,8 @@ class _Count:
     def note_presence(self) -> None:
         """Add the hosts that are in contact without being holders, and note for how long all this holds."""
         census = self._census
-        for host_id, sighting in self._processes.sightings.hosts.items():
-            census.hosts.setdefault(host_id, census.coverage.checked(sighting, self._now))
+        for host_id, last_seen in self._processes.seen.hosts.items():
+            census.hosts.setdefault(host_id, census.coverage.checked(last_seen, self._now))
         is_passing = self._processes.is_fleeting or not census.coverage.is_whole
         census.presence_lasts = min(census.coverage.known_in or inf, LINGER if is_passing else inf)
 
@@ -287,7 +287,7 @@ class _Count:
 
     def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
         """Add a stand-in for each agent without a first report, if it has lost contact or another report would hide it."""
-        agents = self._processes.sightings.agents()
+        agents = self._processes.seen.agents()
 
         @cache  # thousands of agents may share a token
         def without_report(service: str, caller: Holder) -> set[Presence]:
@@ -394,9 +394,9 @@ class _Count:
         return listing is not None and listing.listed_at > report.at and report.service not in listing.services
 
     @cached_property
-    def _lists_of_signers(self) -> dict[str, Attendance]:
+    def _lists_of_signers(self) -> dict[str, ContactRecord]:
         """The latest list of services of each signer, with any token."""
-        lists = sorted(self._processes.sightings.lists.items(), key=lambda item: item[1].listed_at)
+        lists = sorted(self._processes.seen.lists.items(), key=lambda item: item[1].listed_at)
         return {reporter: listing for (caller, reporter), listing in lists if caller.keeps_secrets}
 
     @cached_property
@@ -412,8 +412,8 @@ class _Count:
             self._census.gone.append(holding)
             return None
         for process in holding.serving if holding.host_id else ():
-            hosts[holding.host_id] = process.sighting.joined(hosts.get(holding.host_id))
-        left = tuple(process for process in holding.processes if process.sighting.presence is not Presence.GONE)
+            hosts[holding.host_id] = process.last_seen.joined(hosts.get(holding.host_id))
+        left = tuple(process for process in holding.processes if process.last_seen.presence is not Presence.GONE)
         if len(left) == len(holding.processes):
             return holding
         self._census.gone.append(holding)

@@ -17,7 +17,7 @@ from caserver.common.long_work import Steps, at_once
 from caserver.common.pod_times import SECRET_DELAY
 from caserver.pki.effect_report import PATIENT, Obstacle, tag_of_id
 from caserver.server.holders.census import AT_ONCE, Census
-from caserver.server.holders.excusals import is_skipped
+from caserver.server.holders.exemptions import is_skipped
 from caserver.server.holders.findings import Finding, FullFinding, in_order
 from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
@@ -154,7 +154,7 @@ def finding_of(
         last_contact=_last_contact(holding, process),
         due_at=holding.pending_until if reason == Obstacle.NO_LEAF else due_at,
         host_id=holding.host_id,
-        presence=process.sighting.presence if has_presence else "",
+        presence=process.last_seen.presence if has_presence else "",
         last_failure=process.last_failure,
         is_skippable=is_skippable,
         is_vanished=is_skippable and holding.is_ephemeral,
@@ -166,7 +166,7 @@ def finding_of(
 
 def _last_contact(holding: Holding, process: Process) -> int:
     """The contact of another process does not show that this one is alive."""
-    own = process.sighting.last_at
+    own = process.last_seen.last_at
     return max(own, holding.last_contact) if holding.serving == [process] else own
 
 
@@ -285,7 +285,7 @@ class _Scale:
         if away := next((process for process in absent if process.is_away), None):
             finding = replace(finding_of(holding, away, Reason.AWAY), is_skipped=self._is_skipped(away))
             self._away.append((holding.holder, finding))
-        elif any(process.sighting.presence is not Presence.CONNECTED for process in absent):
+        elif any(process.last_seen.presence is not Presence.CONNECTED for process in absent):
             self._evidence.unsure += 1
 
     def _has_only_past_roots(self, holding: Holding, process: Process) -> bool:
@@ -348,7 +348,7 @@ class _Scale:
     def _lagging(self, processes: Iterable[Process]) -> Iterator[_Lagging]:
         for process in processes:
             report = process.report
-            if report and (step := self._goal.lacking(report)) and not self._is_excused(report, step):
+            if report and (step := self._goal.lacking(report)) and not self._is_exempted(report, step):
                 yield process, report, step
 
     def _count_as_moved(self, holding: Holding, processes: Sequence[Process], reports: Sequence[Reported]) -> None:
@@ -374,7 +374,7 @@ class _Scale:
         failing = next(filter(self._failure, processes), None)
         return None if failing is None else finding_of(holding, failing, failing.last_failure)
 
-    def _is_excused(self, report: Reported, lacking: RevocationStep) -> bool:
+    def _is_exempted(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
         is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN
         return is_under_way and report.is_last and not report.obstacle and self._goal.barred.isdisjoint(report.roots)
@@ -465,8 +465,8 @@ class _Scale:
 
 def _urgency(finding: FullFinding) -> tuple[bool, ...]:
     """Order the findings of one holder. The first one stands for the holder, so one that is awaited must win."""
-    is_excused = finding.is_skipped or finding.is_cut_off
-    return is_excused, finding.reason not in FAILURES, finding.is_skippable, finding.reason == Reason.MOVING
+    is_exempted = finding.is_skipped or finding.is_cut_off
+    return is_exempted, finding.reason not in FAILURES, finding.is_skippable, finding.reason == Reason.MOVING
 
 
 def _unverified(process: Process, report: Reported) -> Reason:

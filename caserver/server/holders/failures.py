@@ -12,10 +12,10 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.contacts import ContactRecord
 from caserver.server.holders.holding import process_id
 from caserver.server.holders.identity import Holder, read_holder
-from caserver.server.holders.presence import Sighting
+from caserver.server.holders.presence import LastSeen
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.receipt_eviction import above_share
@@ -44,7 +44,7 @@ class StoredFailures:
     def _own(self, report: Reported) -> LastFailure | None:
         return self._stored.get(_key(report)) if report.reporter in self._reporters else None
 
-    def after(self, last: Reported | Receipt, sighting: Sighting) -> str:
+    def after(self, last: Reported | Receipt, last_seen: LastSeen) -> str:
         """Return the obstacle that has followed the last record of a process; empty if there is none.
 
         An agent without a leaf may have come to serve the program of an earlier process, so its refusal counts for that one.
@@ -54,13 +54,13 @@ class StoredFailures:
         if isinstance(last, Reported) and (own := self._own(last)) and last.at < own.at:
             return own.obstacle
         refusal = self._refusals.get(_holding(last))
-        return refusal.obstacle if refusal and max(sighting.last_at, sighting.called_at) < refusal.at else ""
+        return refusal.obstacle if refusal and max(last_seen.last_at, last_seen.called_at) < refusal.at else ""
 
 
 def failure_changes(
     stored: Mapping[str, LastFailure],
     reports: Sequence[Reported],
-    contacts: Iterable[Attendance],
+    contacts: Iterable[ContactRecord],
     *,
     now: float,
     last_expiry: int,
@@ -92,7 +92,7 @@ def _key(report: Reported) -> str:
     return f"{process_id(*_process(report))} {report.service}"
 
 
-def _process(record: Reported | LastFailure | Attendance) -> tuple[Holder, str]:
+def _process(record: Reported | LastFailure | ContactRecord) -> tuple[Holder, str]:
     return read_holder(record.holder).at_any_address, record.reporter
 
 
@@ -113,7 +113,7 @@ def _failure_in(report: Reported, last_expiry: int) -> LastFailure | None:
     )
 
 
-def _unlisted(failures: Mapping[str, LastFailure], contacts: Iterable[Attendance]) -> Iterator[str]:
+def _unlisted(failures: Mapping[str, LastFailure], contacts: Iterable[ContactRecord]) -> Iterator[str]:
     """Yield the keys of services that their agents have dropped. A single run may share its name with such an agent."""
     lists = {_process(record): record for record in sorted(contacts, key=attrgetter("listed_at"))} if failures else {}
     for key, failure in failures.items() if lists else ():

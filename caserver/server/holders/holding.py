@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name
 from caserver.server.holders.pods import PodReceipt
-from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Reported
@@ -25,7 +25,7 @@ class Process(Struct, frozen=True, gc=False):
     """An agent or a program of a holder. All clients of a holder that cannot report count as one for each service."""
 
     report: Reported | None
-    sighting: Sighting
+    last_seen: LastSeen
     id: str = ""  # its ``process_id``; empty while it is connected with a valid token, so that nothing can skip it
     retired: Reason | None = None  # why it no longer serves the service: REMOVED or REPLACED
     may_run: bool = False  # it is retired, but may yet show the contrary
@@ -35,7 +35,7 @@ class Process(Struct, frozen=True, gc=False):
     @property
     def is_away(self) -> bool:
         """Whether it is known to be out of contact."""
-        return self.sighting.presence is Presence.AWAY
+        return self.last_seen.presence is Presence.AWAY
 
     @property
     def last_failure(self) -> str:

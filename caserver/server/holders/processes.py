@@ -10,13 +10,13 @@ from collections.abc import Mapping, Sequence
 from msgspec.structs import replace
 
 from caserver.pki.effect_report import Obstacle
-from caserver.server.holders.attendance import LINGER, WITHOUT_TOKEN, Attendance, reader_of
+from caserver.server.holders.contacts import LINGER, WITHOUT_TOKEN, ContactRecord, reader_of
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
 from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
-from caserver.server.holders.presence import Coverage, Presence, Sighting, Sightings
+from caserver.server.holders.presence import Coverage, LastSeen, LastSeenTable, Presence
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import GRACE, LostReport, Note, NotedReport, Reported, note_of
@@ -39,40 +39,40 @@ class Processes:
         self._now = now
         self._records_began_at = records_began_at
         self._failures = StoredFailures(state)
-        self.sightings = Sightings()
+        self.seen = LastSeenTable()
         self._calls = CallsWithoutToken()
         self.is_fleeting = False  # only a recent report shows that some process is connected
         self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
 
-    def add(self, record: Attendance) -> None:
+    def add(self, record: ContactRecord) -> None:
         """Take the record of a contact."""
-        caller, sighting = self._caller(record.holder), self._coverage.of_record(record, self._now)
+        caller, last_seen = self._caller(record.holder), self._coverage.of_record(record, self._now)
         if record.reporter.startswith(WITHOUT_TOKEN):
-            self._calls.add_call(caller, record.reporter.removeprefix(WITHOUT_TOKEN), sighting)
+            self._calls.add_call(caller, record.reporter.removeprefix(WITHOUT_TOKEN), last_seen)
         else:
-            self._calls.add_agent(caller, record.reporter, sighting)
-            self.sightings.add(record, caller, sighting)
+            self._calls.add_agent(caller, record.reporter, last_seen)
+            self.seen.add(record, caller, last_seen)
 
     def add_order(self, service: str, holder: str, reporter: str, at: float) -> None:
         """Take an order that only the ledger shows."""
         caller = self._caller(holder)
-        self._calls.add_agent(caller, reporter, Sighting(Presence.AWAY, int(at), at))
+        self._calls.add_agent(caller, reporter, LastSeen(Presence.AWAY, int(at), at))
         key = service, caller.at_any_address, reporter
         self._orders[key] = max(at, self._orders.get(key, at))
 
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
         """Return the process of a holder that does not report."""
         if isinstance(leaf, PodReceipt):  # its signer says when it ends
-            return Process(None, Sighting(Presence.UNKNOWN))
+            return Process(None, LastSeen(Presence.UNKNOWN))
         caller = self._caller(leaf.holder)
-        if self.sightings.follows(caller, leaf.service, from_cache=bool(leaf.cache)):
-            return Process(None, Sighting(Presence.CONNECTED, int(leaf.at), leaf.at))
-        contacts = None if leaf.cache else self.sightings.of_unnamed(caller, is_latest=True)
-        sighting = Sighting(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
+        if self.seen.follows(caller, leaf.service, from_cache=bool(leaf.cache)):
+            return Process(None, LastSeen(Presence.CONNECTED, int(leaf.at), leaf.at))
+        contacts = None if leaf.cache else self.seen.of_unnamed(caller, is_latest=True)
+        last_seen = LastSeen(Presence.AWAY, int(leaf.at), leaf.at).joined(contacts)
         reporter = reader_of(leaf.service)
         if holder == UNKNOWN:  # each loss of the records adds holders, which an earlier dismissal must not cover
             reporter += f" since {self._records_began_at}"
-        return self._process(holder, reporter, leaf, self._coverage.checked(sighting, self._now))
+        return self._process(holder, reporter, leaf, self._coverage.checked(last_seen, self._now))
 
     def of_reports(self, holder: Holder, leaf: Receipt, reports: Sequence[Reported]) -> list[Process]:
         """Return the processes that have sent these reports on one service. ``reports`` has the latest first."""
@@ -96,15 +96,15 @@ class Processes:
         is_apart = is_unlisted and report.is_last and note_of(report) != Note.SHUTS_DOWN
         if is_apart:  # only a leaf of its service shows that it has called again
             reporter = report.reporter + _SINGLE_RUN
-            contacts = None if leaf.cache else Sighting(Presence.AWAY, int(leaf.at), leaf.at)
+            contacts = None if leaf.cache else LastSeen(Presence.AWAY, int(leaf.at), leaf.at)
         else:
             reporter = report.reporter
-            contacts = self.sightings.named.get((caller.at_any_address, reporter))
-        if not (listing or report.is_last) and (unnamed := self.sightings.of_unnamed(caller, is_latest=is_latest)):
+            contacts = self.seen.named.get((caller.at_any_address, reporter))
+        if not (listing or report.is_last) and (unnamed := self.seen.of_unnamed(caller, is_latest=is_latest)):
             contacts = unnamed.joined(contacts)
         if served_at > report.at:
-            contacts = Sighting(Presence.AWAY, int(served_at), served_at).joined(contacts)
-        process = self._process(holder, reporter, report, self._sighting(report, contacts), is_listed=bool(listing))
+            contacts = LastSeen(Presence.AWAY, int(served_at), served_at).joined(contacts)
+        process = self._process(holder, reporter, report, self._last_seen(report, contacts), is_listed=bool(listing))
         is_dropped = bool(holder.host_id) and self._state.acl.host(holder.host_id) is None
         if (process.id or is_dropped) and (calls := self._calls.of(caller, reporter)):
             process = self._without_token(process, report, calls, is_dropped=is_dropped)
@@ -114,12 +114,12 @@ class Processes:
             return self._without_grant(process, report)
         return process
 
-    def _with_listing(self, report: Reported, caller: Holder) -> tuple[Reported, Attendance | None]:
+    def _with_listing(self, report: Reported, caller: Holder) -> tuple[Reported, ContactRecord | None]:
         """Return a report as it counts, and the list of services of its process.
 
         A run with -once has the name of the agent whose state it uses. Its last report does not end that agent.
         """
-        listing = self.sightings.lists.get((caller.at_any_address, report.reporter))
+        listing = self.seen.lists.get((caller.at_any_address, report.reporter))
         if listing is None or listing.listed_at >= report.at or listing.run == report.run:
             return report, listing
         if report.is_last and report.service in listing.services and self._is_connected(caller, report.reporter):
@@ -127,7 +127,7 @@ class Processes:
         return report, None  # as after a downgrade of the agent
 
     def _is_connected(self, caller: Holder, reporter: str) -> bool:
-        contacts = self.sightings.named.get((caller.at_any_address, reporter))
+        contacts = self.seen.named.get((caller.at_any_address, reporter))
         return contacts is not None and contacts.presence is Presence.CONNECTED
 
     def _served_at(self, report: Reported, caller: Holder) -> float:
@@ -138,39 +138,39 @@ class Processes:
             lead = 0
         return max(report.at, ordered_at + lead, self._failures.failed_at(report))
 
-    def _sighting(self, report: Reported, contacts: Sighting | None) -> Sighting:
-        last = Sighting(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
+    def _last_seen(self, report: Reported, contacts: LastSeen | None) -> LastSeen:
+        last = LastSeen(Presence.AWAY, report.seen_at, max(report.at, report.seen_at))
         if report.is_last and not (contacts and contacts.called_at > report.at):
             if note_of(report) != Note.SHUTS_DOWN:
                 return last
             is_sure = self._coverage.has_had_time(last, self._now)  # it may have booted while no server answered
             return replace(last, presence=Presence.GONE if is_sure else Presence.UNKNOWN)
-        sighting = last.joined(contacts)
+        last_seen = last.joined(contacts)
         is_recent = abs(self._now - report.seen_at) < LINGER and not isinstance(report, LostReport)
-        if is_recent and sighting.presence is not Presence.CONNECTED:
+        if is_recent and last_seen.presence is not Presence.CONNECTED:
             self.is_fleeting = True
-            return replace(sighting, presence=Presence.CONNECTED)
-        return self._coverage.checked(sighting, self._now)
+            return replace(last_seen, presence=Presence.CONNECTED)
+        return self._coverage.checked(last_seen, self._now)
 
     def _process(
-        self, holder: Holder, reporter: str, last: Reported | Receipt, sighting: Sighting, *, is_listed: bool = False
+        self, holder: Holder, reporter: str, last: Reported | Receipt, last_seen: LastSeen, *, is_listed: bool = False
     ) -> Process:
         report = last if isinstance(last, Reported) else None
-        if sighting.presence is Presence.CONNECTED:
-            return Process(report, sighting, is_listed=is_listed)
+        if last_seen.presence is Presence.CONNECTED:
+            return Process(report, last_seen, is_listed=is_listed)
         name = process_id(holder, reporter)
-        if self._is_dismissed(name, sighting):
-            sighting = replace(sighting, presence=Presence.GONE)
-        failure = self._failures.after(last, sighting)
-        return Process(report, sighting, name, is_listed=is_listed, stored_failure=failure)
+        if self._is_dismissed(name, last_seen):
+            last_seen = replace(last_seen, presence=Presence.GONE)
+        failure = self._failures.after(last, last_seen)
+        return Process(report, last_seen, name, is_listed=is_listed, stored_failure=failure)
 
-    def _is_dismissed(self, name: str, sighting: Sighting) -> bool:
+    def _is_dismissed(self, name: str, last_seen: LastSeen) -> bool:
         """A dismissal counts only until the process calls again, so a mistake does not hide a running host."""
         dismissal = self._state.dismissed.get(name) if self._state.dismissed else None
-        return dismissal is not None and sighting.called_at <= dismissal.at
+        return dismissal is not None and last_seen.called_at <= dismissal.at
 
     def _without_token(
-        self, process: Process, report: Reported, calls: Sequence[Sighting], *, is_dropped: bool
+        self, process: Process, report: Reported, calls: Sequence[LastSeen], *, is_dropped: bool
     ) -> Process:
         """Count an agent as connected while it calls without a valid token: a skip would cut it off.
 
@@ -178,16 +178,16 @@ class Processes:
         identity, so an operator can dismiss it once its last report is old.
         """
         lasting = [each for each in calls if each.presence is not Presence.AWAY]
-        if not lasting or self._is_dismissed(process.id, process.sighting):
+        if not lasting or self._is_dismissed(process.id, process.last_seen):
             return process
         self.is_fleeting = True
         # After each failed order it tries another server, so none of its contacts may last.
-        has_moved = any(each.last_at > process.sighting.last_at for each in calls if each.presence is Presence.AWAY)
+        has_moved = any(each.last_at > process.last_seen.last_at for each in calls if each.presence is Presence.AWAY)
         is_failing = is_dropped or has_moved or any(abs(self._now - each.called_at) >= GRACE for each in lasting)
         return replace(
             process,
             report=replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now) if is_failing else report,
-            sighting=replace(process.sighting, presence=Presence.CONNECTED),
+            last_seen=replace(process.last_seen, presence=Presence.CONNECTED),
         )
 
     def _without_grant(self, process: Process, report: Reported) -> Process:

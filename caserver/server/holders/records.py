@@ -22,8 +22,8 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.long_work import Steps, at_once, in_turns
 from caserver.health.faults import Fault
 from caserver.pki.effect_report import tag_of_id
-from caserver.server.holders.attendance import Attendance, AttendanceTable, OwnContacts
 from caserver.server.holders.census import Census
+from caserver.server.holders.contacts import ContactRecord, ContactTable, OwnContacts
 from caserver.server.holders.counting import count_holders
 from caserver.server.holders.pod_table import MaySign, PodTable
 from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
@@ -91,7 +91,7 @@ class Records(ABC):
         self._restore = (0, 0)
         self._pods = PodTable(may_sign)
         self._reports = ReportTable(clock)
-        self._contacts = AttendanceTable()
+        self._contacts = ContactTable()
         self.presence = OwnContacts(
             self._contacts,
             server=log.leadership.node,
@@ -262,7 +262,7 @@ class Records(ABC):
         """Return only the reports among them."""
         return [report for _, report in self._reports.after(number, self._number)]
 
-    def contacts_after(self, number: int) -> list[Attendance]:
+    def contacts_after(self, number: int) -> list[ContactRecord]:
         """Return the same for the records of contacts."""
         return [record for _, record in self._contacts.after(number, self._number)]
 
@@ -359,11 +359,11 @@ class Records(ABC):
             if (leaf.serial, leaf.holder) not in self._known:
                 self._write(leaf)
 
-    def _write_contact(self, record: Attendance) -> None:
+    def _write_contact(self, record: ContactRecord) -> None:
         self._add_contact(record)
         self._pass_on()
 
-    def _add_contact(self, record: Attendance) -> None:
+    def _add_contact(self, record: ContactRecord) -> None:
         self._number += 1
         lifetime = max((root.leaf_ttl_max for root in self._log.state.roots), default=inf)
         names = {name: intern(getattr(record, name)) for name in ("holder", "server", "process")}

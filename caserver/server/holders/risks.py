@@ -25,7 +25,7 @@ from caserver.server.holders.holding import Holding
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of
 from caserver.server.state.machine.removals import removals_of
-from caserver.server.state.machine.revocation import course_of
+from caserver.server.state.machine.revocation import job_of
 from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.views.lineage import lineage
 from caserver.server.state.views.links import NewChains
@@ -151,10 +151,10 @@ class _Outlook:
     def _withdrawn_by(self) -> int:
         """An index that is not before the last withdrawal. Only a revocation stores its end."""
         state = self._state
-        course, withdrawn = course_of(state), removals_of(state).roots
+        job, withdrawn = job_of(state), removals_of(state).roots
         is_last = bool(state.revocation and withdrawn and withdrawn[-1].id in state.revocation.root_ids)
-        if course and is_last and course.ended_index > state.restored_index:
-            return min(course.ended_index, state.roots_index)
+        if job and is_last and job.ended_index > state.restored_index:
+            return min(job.ended_index, state.roots_index)
         return state.roots_index
 
     @property

@@ -16,15 +16,15 @@ from collections.abc import Collection, Iterable
 from msgspec.structs import replace
 
 from caserver.common.long_work import Steps
-from caserver.server.holders.attendance import WITHOUT_TOKEN, Attendance
 from caserver.server.holders.census import AT_ONCE, Census
+from caserver.server.holders.contacts import WITHOUT_TOKEN, ContactRecord
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.evidence import Evidence, Timing, weigh
-from caserver.server.holders.excusals import out_of_contact
+from caserver.server.holders.exemptions import out_of_contact
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder
-from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reasons import FAILURES
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.records import Records
@@ -160,14 +160,14 @@ class RunningCount:
             return True
         return state.active_root is None or record.root_id != state.active_root.id
 
-    def _changes_presence(self, contacts: Iterable[Attendance]) -> bool:
+    def _changes_presence(self, contacts: Iterable[ContactRecord]) -> bool:
         """Return whether a contact can change a finding. Otherwise only note that its host is connected."""
         for record in contacts:
             holder = read_holder(record.holder)
             if record.left_at or record.reporter.startswith(WITHOUT_TOKEN) or holder.owner in self._accounts:
                 return True
             if holder.host_id:
-                self.census.hosts[holder.host_id] = Sighting(Presence.CONNECTED)
+                self.census.hosts[holder.host_id] = LastSeen(Presence.CONNECTED)
         return False
 
     def _is_edited(self, state: CAState) -> bool:

@@ -8,9 +8,9 @@ from math import inf
 
 from caserver.common.environment import Clock
 from caserver.pki.effect_report import TRANSIENT
-from caserver.server.holders.attendance import AttendanceTable
+from caserver.server.holders.contacts import ContactTable
 from caserver.server.holders.identity import Holder, read_ledger_name
-from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reported import GRACE
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import unexpired
@@ -20,7 +20,7 @@ from caserver.server.state.stored.model import HeldBatch
 class KnownAgents:
     """The reporters whose calls leave a record. Everybody may read the roots, and must not fill the table of contacts."""
 
-    def __init__(self, log: Log, contacts: AttendanceTable, clock: Clock) -> None:
+    def __init__(self, log: Log, contacts: ContactTable, clock: Clock) -> None:
         self._log = log
         self._contacts = contacts
         self._clock = clock
@@ -49,26 +49,26 @@ class CallsWithoutToken:
     """
 
     def __init__(self) -> None:
-        self._agents = list[tuple[Holder, str, Sighting]]()
-        self._calls = defaultdict[tuple[str, str], list[Sighting]](list)  # by reporter and place
+        self._agents = list[tuple[Holder, str, LastSeen]]()
+        self._calls = defaultdict[tuple[str, str], list[LastSeen]](list)  # by reporter and place
 
-    def add_agent(self, holder: Holder, reporter: str, sighting: Sighting) -> None:
+    def add_agent(self, holder: Holder, reporter: str, last_seen: LastSeen) -> None:
         """Enter a contact with a valid token."""
-        self._agents.append((holder, reporter, sighting))
+        self._agents.append((holder, reporter, last_seen))
 
-    def add_call(self, caller: Holder, reporter: str, sighting: Sighting) -> None:
+    def add_call(self, caller: Holder, reporter: str, last_seen: LastSeen) -> None:
         """Enter a contact without a valid token."""
-        self._calls[reporter, caller.place].append(sighting)
+        self._calls[reporter, caller.place].append(last_seen)
 
-    def of(self, holder: Holder, reporter: str) -> list[Sighting]:
+    def of(self, holder: Holder, reporter: str) -> list[LastSeen]:
         """Return the calls that may be those of an agent. Enter everything before the first question."""
         return [*self._assigned.get((holder.at_any_address, reporter), ()), *self._assigned.get((None, reporter), ())]
 
     @cached_property
-    def _assigned(self) -> dict[tuple[Holder | None, str], list[Sighting]]:
+    def _assigned(self) -> dict[tuple[Holder | None, str], list[LastSeen]]:
         """The calls by agent; those that count for all have no holder."""
         holders = self._absent()
-        assigned = defaultdict[tuple[Holder | None, str], list[Sighting]](list)
+        assigned = defaultdict[tuple[Holder | None, str], list[LastSeen]](list)
         for (reporter, place), calls in self._calls.items():
             for each in holders.get((reporter, place), (None,)):
                 assigned[each, reporter] += calls

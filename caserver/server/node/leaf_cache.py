@@ -34,7 +34,7 @@ from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError, PermissionDenied, RateLimited, Unavailable
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE, Caller
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.holders.reissue import HOLDER_LEAVES_MAX, RENEW_WINDOW_MIN
 from caserver.server.node.gate import CATCH_UP, NodeGate
 from caserver.server.node.held_chains import HeldChains, cut_at, joined, split

@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from caserver.common.environment import Clock, Entropy
 from caserver.errors import CaserverError
 from caserver.server.acl.permissions import Caller
-from caserver.server.holders.attendance import Attendance
 from caserver.server.holders.census import Census
+from caserver.server.holders.contacts import ContactRecord
 from caserver.server.holders.disturbances import Disturbances, disturbance
-from caserver.server.holders.excusals import excusal_times
+from caserver.server.holders.exemptions import exemption_times
 from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
@@ -149,7 +149,7 @@ class Receipts(Records):
 
     def _observe(self) -> None:
         # A call must get a later time than any skip or dismissal, even if that has the time of a wrong clock.
-        self._latest = max([self._latest, *excusal_times(self._log.state).values()])
+        self._latest = max([self._latest, *exemption_times(self._log.state).values()])
         self._disturbances.observe({peer.process for name, peer in self._peers.items() if self._can_ask(name)} - {""})
 
     def _can_ask(self, name: str) -> bool:
@@ -315,7 +315,7 @@ class Receipts(Records):
                 self.presence.correct(record)
 
 
-def _with_few_services(contacts: Iterable[tuple[int, Attendance]], until: int) -> int:
+def _with_few_services(contacts: Iterable[tuple[int, ContactRecord]], until: int) -> int:
     """Return an earlier end of a page if its lists of services would not fit into a message."""
     services = 0
     for number, record in contacts:

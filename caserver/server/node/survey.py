@@ -23,15 +23,15 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.long_work import Steps, in_turns
 from caserver.common.pod_times import PROJECTION
 from caserver.pki.effect_report import Obstacle
-from caserver.server.holders.attendance import LINGER
 from caserver.server.holders.census import AT_ONCE, Census
+from caserver.server.holders.contacts import LINGER
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.disturbances import disturbance
 from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weighing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder, Kind, read_holder
-from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
@@ -98,13 +98,13 @@ class Survey(Struct, frozen=True, dict=True):
                 found.setdefault(finding.host_id, []).append(finding.service)
         return found
 
-    def presence_of(self, host: Host, now: int) -> Sighting:
+    def presence_of(self, host: Host, now: int) -> LastSeen:
         """Return whether a host that has joined is connected, and otherwise its last contact."""
         if not host.is_present:
-            return Sighting(Presence.GONE, host.proved_at)
-        found = self.census.hosts.get(host.id) or self.census.coverage.checked(Sighting(), self.timing.now)
+            return LastSeen(Presence.GONE, host.proved_at)
+        found = self.census.hosts.get(host.id) or self.census.coverage.checked(LastSeen(), self.timing.now)
         if found.last_at < host.proved_at and abs(now - host.proved_at) < LINGER:  # its first query follows its login
-            return Sighting(Presence.CONNECTED)
+            return LastSeen(Presence.CONNECTED)
         return replace(found, last_at=max(found.last_at, host.proved_at))
 
     def problems(self, most: int, search: str = "") -> list[FullFinding]:

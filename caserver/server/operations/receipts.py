@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from caserver.server.holders.attendance import Attendance
+from caserver.server.holders.contacts import ContactRecord
 from caserver.server.holders.pods import PodReceipt, Signer
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import NotedReport, Reported
@@ -35,7 +35,7 @@ class ReceiptPage(Answer, frozen=True):
     bundle_read_at: int | msgspec.UnsetType = msgspec.UNSET  # when a program last fetched the SPIFFE bundle
     offer_read_at: int | msgspec.UnsetType = msgspec.UNSET  # the same for the offer to another caserver
     noted_reports: tuple[NotedReport, ...] | msgspec.UnsetType = msgspec.UNSET  # from here on: to release 0.5.0
-    contacts: tuple[Attendance, ...] | msgspec.UnsetType = msgspec.UNSET
+    contacts: tuple[ContactRecord, ...] | msgspec.UnsetType = msgspec.UNSET
     began_at: float | msgspec.UnsetType = msgspec.UNSET  # start of the earliest process that has passed its records on
 
 

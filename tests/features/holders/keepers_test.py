@@ -4,9 +4,9 @@ import pytest
 import pytest_asyncio
 from msgspec.structs import replace
 
-from caserver.server.authority.upkeep.holder_facts import ExcusalKeeper
+from caserver.server.authority.upkeep.holder_facts import ExemptionKeeper
 from caserver.server.holders.census import Census
-from caserver.server.holders.excusals import Excused
+from caserver.server.holders.exemptions import Exempted
 from caserver.server.holders.presence import Coverage
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.fleet_changes import restore, save
@@ -38,7 +38,7 @@ async def test_only_a_new_dismissal_needs_a_census_while_other_holders_report(fl
         taken.append(await receipts.census(state, always=always))
         return taken[-1]
 
-    fleet.each_second.append(ExcusalKeeper(fleet.world.log, receipts, fleet.world.clock, census).look)
+    fleet.each_second.append(ExemptionKeeper(fleet.world.log, receipts, fleet.world.clock, census).look)
     await dismissed_agent(fleet)
     for _ in range(3):
         await fleet.pass_time(30)
@@ -72,7 +72,7 @@ async def test_a_restore_does_not_revive_a_dismissal(fleet, has_called):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
-async def test_a_call_from_another_address_ends_an_excusal(fleet, flags):
+async def test_a_call_from_another_address_ends_an_exemption(fleet, flags):
     receipts = fleet.world.node.receipts
     worker = await fleet.reporting(await fleet.token(), configured=("web",))
     report = receipts.reports_after(0)[-1]
@@ -117,6 +117,6 @@ async def test_a_client_of_another_service_does_not_end_a_dismissal(fleet):
 async def test_only_a_census_of_all_servers_ends_the_dismissal_of_a_missing_process(fleet, is_whole):
     await dismissed_agent(fleet)
 
-    excused = Excused.of(fleet.state, Census(coverage=Coverage(is_whole=is_whole)))
+    exempted = Exempted.of(fleet.state, Census(coverage=Coverage(is_whole=is_whole)))
 
-    assert bool(excused.outdated.ids) == is_whole
+    assert bool(exempted.outdated.ids) == is_whole

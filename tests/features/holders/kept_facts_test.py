@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from caserver.server.holders.attendance import Attendance
-from caserver.server.holders.excusals import Excused
+from caserver.server.holders.contacts import ContactRecord
+from caserver.server.holders.exemptions import Exempted
 from caserver.server.holders.failures import FAILURES_MAX, failure_changes
 from caserver.server.holders.reported import Note, NotedReport
 from caserver.server.replication.log import in_parts
@@ -55,7 +55,7 @@ def test_a_caller_with_many_names_displaces_only_its_own_failures():
     assert {failure and failure.holder for failure in changes(stored, FAILED).values()} == {None, FAILED.holder}
 
 
-async def test_only_the_calls_of_an_excused_holder_need_a_census():
+async def test_only_the_calls_of_an_exempted_holder_need_a_census():
     async with led_fleet() as fleet:
         web = await fleet.checked("web-1")
         db = await fleet.checked("db-1", "db")
@@ -63,10 +63,10 @@ async def test_only_the_calls_of_an_excused_holder_need_a_census():
         await fleet.stop(web, worker)
         for holder in (await fleet.survey())["Away"]["Named"]:
             read(await fleet.dismiss(name=holder["Holder"]))
-        excused = Excused.of(fleet.state, await fleet.world.node.receipts.census(fleet.state, always=True))
+        exempted = Exempted.of(fleet.state, await fleet.world.node.receipts.census(fleet.state, always=True))
 
     def needs_census(account, reporter):
-        return excused.may_have_sent([Attendance(f"{account} at 192.0.2.9", reporter, "n1")])
+        return exempted.may_have_sent([ContactRecord(f"{account} at 192.0.2.9", reporter, "n1")])
 
     assert needs_census(f"host {web.id}", "")
     assert needs_census(f"token {worker.id}", worker.reporter)

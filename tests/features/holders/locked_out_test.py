@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from caserver.pki.effect_report import TRANSIENT
-from caserver.server.holders.attendance import LINGER, WITHOUT_TOKEN
+from caserver.server.holders.contacts import LINGER, WITHOUT_TOKEN
 from caserver.server.holders.reported import GRACE
 from tests.testkit.api import checked_fleet, machines
 from tests.testkit.api.led_fleet import QUIET, names

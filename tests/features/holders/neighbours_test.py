@@ -30,7 +30,7 @@ async def agent_after_a_last_report(fleet, *, shuts_down):
 
 @pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("flags", [["skip-away"], []], ids=["skip", "dismissal"])
-async def test_an_agent_does_not_end_the_excusal_of_a_single_run(fleet, flags):
+async def test_an_agent_does_not_end_the_exemption_of_a_single_run(fleet, flags):
     await agent_after_a_last_report(fleet, shuts_down=False)
     if not flags:
         read(await fleet.dismiss(name="web-1"))

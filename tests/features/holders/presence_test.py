@@ -7,7 +7,7 @@ import pytest
 from caserver.cli.ca.command_lines import Retry
 from caserver.health.holders import check_holders
 from caserver.pki.host_proof import make_proof
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.internode.releases import Release
 from tests.testkit.api import checked_fleet, machines
 from tests.testkit.api.acl_world import MASTER, get, put
@@ -438,7 +438,7 @@ async def test_unknown_holders_are_never_skipped_but_can_be_dismissed(fleet):
 @pytest.mark.slow
 @pytest.mark.parametrize("way", ["skip", "dismissal"])
 @pytest.mark.parametrize("has_called", [False, True])
-async def test_a_restart_of_all_servers_keeps_an_excusal_unless_a_call_has_ended_it(fleet, way, has_called):
+async def test_a_restart_of_all_servers_keeps_an_exemption_unless_a_call_has_ended_it(fleet, way, has_called):
     web = await fleet.checked("web-1")
     await fleet.stop(web)
     await fleet.finish(*["skip-away"] * (way == "skip"), host="shop-1", settle="1h")
@@ -510,9 +510,9 @@ async def test_the_agents_of_a_lost_server_get_time_to_reach_another():
             log.link("n1", up=is_linked)
             await fleet.world.clock.advance(seconds)
             survey = await leader.current(exact=True)
-            (sighting,) = survey.census.hosts.values()
-            seen.append(sighting.presence)
-            assert sighting.presence != "away" or survey.timing.now - sighting.last_at == 40
+            (last_seen,) = survey.census.hosts.values()
+            seen.append(last_seen.presence)
+            assert last_seen.presence != "away" or survey.timing.now - last_seen.last_at == 40
 
         assert (seen, survey.evidence.verified) == (["connected", "unknown", "unknown", "away", "connected"], 1)
 

@@ -7,7 +7,7 @@ import pytest
 import pytest_asyncio
 from structlog.testing import capture_logs
 
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.holders.reported import LostReport
 from caserver.server.keys.keyring import Keyring
 from caserver.server.node.record_keeper import PAUSE, RETRY

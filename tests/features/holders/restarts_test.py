@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.holders.pods import Pod
 from caserver.server.state.stored.model import HOUR
 from tests.testkit.api import checked_fleet

@@ -6,7 +6,7 @@ import pytest
 
 from caserver.common.environment import epoch_seconds
 from caserver.common.long_work import at_once
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.reported import GRACE, Goal
 from caserver.server.holders.running_count import RunningCount, lasts_in_change, watched_accounts

@@ -14,7 +14,7 @@ from caserver.client.login import HostLogin
 from caserver.common.environment import release
 from caserver.common.join_string import JoinString
 from caserver.host.workload import joining
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 from caserver.server.state.views.contacts import successors
 from tests.testkit.api.acl_world import MASTER, get, made_token
 from tests.testkit.api.backups import unchunked

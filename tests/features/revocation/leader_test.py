@@ -1,4 +1,4 @@
-"""The leader finishes a revocation by its stored course, and names each wait."""
+"""The leader finishes a revocation by its stored job, and names each wait."""
 
 import pytest
 import pytest_asyncio
@@ -7,7 +7,7 @@ from caserver.common.text.fields import Secret
 from caserver.server.acl.permissions import Caller
 from caserver.server.internode.releases import Release
 from caserver.server.operations.ca import ReadRevocation
-from caserver.server.state.stored.holders import Steering
+from caserver.server.state.stored.holders import JobUpdate
 from caserver.server.state.stored.model import Stolen
 from caserver.server.state.stored.revocation_commands import BeginSteeredRevocation
 from tests.testkit.api.acl_world import MASTER, get, made_token, put
@@ -57,7 +57,7 @@ async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and
     roots = tuple(root.id for root in fleet.state.roots)
     now = int(fleet.world.clock.now().timestamp())
     log.commit(
-        BeginSteeredRevocation("lost", now, fleet.state.roots_index, Stolen("host", fleet.thief.id), roots, Steering())
+        BeginSteeredRevocation("lost", now, fleet.state.roots_index, Stolen("host", fleet.thief.id), roots, JobUpdate())
     )
     log.fail_next()
     await fleet.pass_time(1)

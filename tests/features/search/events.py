@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from tests.features.search.cluster import CA
 from tests.features.search.holders import Trouble
 from tests.features.search.world import Backup, Orders
@@ -130,8 +130,8 @@ async def _back_up(world):
 async def _restore(world):
     _require(world.backup)
     await world.cluster.restore(world.backup.archive)
-    course = is_unfinished(world.state) and course_of(world.state)
-    world.orders = Orders(is_held=True, settle=course.settle or 0) if course else Orders()
+    job = is_unfinished(world.state) and job_of(world.state)
+    world.orders = Orders(is_held=True, settle=job.settle or 0) if job else Orders()
 
 
 async def _restore_into_new_cluster(world):

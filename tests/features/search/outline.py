@@ -64,13 +64,13 @@ class _Outline:
         )
 
     def _of_revocation(self, revocation):
-        course = revocation.course
+        job = revocation.job
         return (
             frozenset(revocation.stolen),
             self._numbers(revocation.root_ids),
             self._numbers(revocation.compromised),
             revocation.is_open,
-            course and (course.is_held, course.settle, frozenset(course.skipped), course.expects_repetition),
+            job and (job.is_held, job.settle, frozenset(job.skipped), job.expects_repetition),
         )
 
     def _of_holder(self, holder):

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from caserver.errors import Conflict
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from tests.features.search import signals
 from tests.features.search.cluster import CA
 from tests.features.search.events import EVENTS
@@ -183,4 +183,4 @@ async def _go_on(world):
     elif document["Unknown"] and world.may_lack_readers:
         await EVENTS["-force"].happen(world)
     else:
-        await EVENTS["leader looks" if course_of(world.state) else "step by hand"].happen(world)
+        await EVENTS["leader looks" if job_of(world.state) else "step by hand"].happen(world)

@@ -6,7 +6,7 @@ from itertools import combinations
 
 from caserver.errors import PermissionDenied
 from caserver.server.state.machine.removals import known_intermediates, withdrawn_ids
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from tests.features.search.cluster import Cluster, meanwhile
 from tests.features.search.holders import Files, HandFetcher, Host
 from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
@@ -99,7 +99,7 @@ class World:
 
     async def _start_timers(self):
         """Let the leader see how far the agents are, as its loop soon would. Its steps are events of their own."""
-        if course_of(self.state) and is_unfinished(self.state):
+        if job_of(self.state) and is_unfinished(self.state):
             self.clock.jump(_LOOK_LASTS)
             await self.cluster.revocation()
 

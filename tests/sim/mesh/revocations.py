@@ -25,7 +25,7 @@ from caserver.client.client import ClientError, new_idempotency_key
 from caserver.common.holder_times import SETTLE
 from caserver.health.holders import FINISHING_LEVEL
 from caserver.server.state.machine.expiry import unexpired
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from caserver.server.state.stored.commands import EndRevocation, PruneRoots
 from tests.sim.mesh.liars import MADE_UP_SERVICE, SLANDER, WORDS
 from tests.sim.mesh.services import SPREAD, Service
@@ -85,8 +85,8 @@ class Revocations:
     def leader_goes_on(self) -> bool:
         """Whether a revocation is unfinished, and needs no command."""
         state = self._world.cluster.machine.state
-        course = course_of(state)
-        return is_unfinished(state) and course is not None and not course.is_held
+        job = job_of(state)
+        return is_unfinished(state) and job is not None and not job.is_held
 
     @property
     def is_settling(self) -> bool:
@@ -171,7 +171,7 @@ class Revocations:
         state = world.cluster.machine.state
         if isinstance(command, PruneRoots) and command.request_id and not self.is_patient(command):
             self._is_overtaken |= is_unfinished(state) and not self._is_forced
-        if not isinstance(command, EndRevocation) or is_unfinished(state) or not course_of(state) or self._is_forced:
+        if not isinstance(command, EndRevocation) or is_unfinished(state) or not job_of(state) or self._is_forced:
             return
         world.event(f"the leader ends a revocation {'during' if self._is_patient else 'without'} a command")
         self._has_ended = True

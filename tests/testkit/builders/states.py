@@ -49,7 +49,7 @@ from caserver.server.state.stored.commands import (
     SetServiceGrant,
     SetTrial,
 )
-from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Exemption, JobUpdate, LastFailure, StrandedLeaf
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVEL
 from caserver.server.state.stored.login import Claim
 from caserver.server.state.stored.model import (
@@ -232,8 +232,8 @@ grants = st.builds(ServiceGrant, claims, st.sampled_from([0, 900]))
 
 
 last_failures = st.builds(LastFailure, texts, texts, texts, texts, st.booleans(), instants.map(float), instants)
-excusals = st.builds(Excusal, tuples(texts), instants.map(float))
-steerings = st.builds(Steering, st.booleans(), st.sampled_from([None, 0.0, 1.5]), excusals, tuples(texts))
+exemptions = st.builds(Exemption, tuples(texts), instants.map(float))
+job_updates = st.builds(JobUpdate, st.booleans(), st.sampled_from([None, 0.0, 1.5]), exemptions, tuples(texts))
 COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(Initialize, instants, st.sampled_from(["", CLUSTER_ID]), configurations, seals),
     st.builds(InitializeWithDomain, instants, st.just(CLUSTER_ID), configurations, seals, st.just("example.org")),
@@ -281,13 +281,13 @@ COMMANDS: tuple[st.SearchStrategy[Command], ...] = (  # one for each type
     st.builds(PruneRoots, instants, epochs, tuples(root_ids)),
     st.builds(EndRevocation, instants),
     st.builds(
-        BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), steerings
+        BeginSteeredRevocation, request_ids, instants, indexes, st.just(Stolen("all")), tuples(root_ids), job_updates
     ),
     st.builds(KeepFailures, instants, tuples(st.tuples(texts, st.none() | last_failures))),
     st.builds(ExpectRepetition, request_ids, instants, st.booleans()),
-    st.builds(EndExcusals, instants, excusals),
-    st.builds(SteerRevocation, request_ids, instants, steerings),
-    st.builds(DismissProcesses, request_ids, instants, texts, excusals, instants),
+    st.builds(EndExcusals, instants, exemptions),
+    st.builds(SteerRevocation, request_ids, instants, job_updates),
+    st.builds(DismissProcesses, request_ids, instants, texts, exemptions, instants),
     st.builds(
         KeepStranded, instants, tuples(st.builds(StrandedLeaf, texts, texts, root_ids, indexes, instants, instants))
     ),

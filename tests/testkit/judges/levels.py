@@ -38,7 +38,7 @@ from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.given_roots import given_roots
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored import commands
-from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Exemption, JobUpdate, LastFailure, StrandedLeaf
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL, MACHINES_LEVEL, NAME_BARS_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.login import Host, Principal
 from caserver.server.state.stored.machine_commands import AddBar, DismissHost, MarkDeparture, Readmit
@@ -61,6 +61,13 @@ RELEASED = 5  # levels up to this one have a recording, which never changes
 RUNS, STEPS = 100, 100
 _FAULTS_MAX, _MORE_ROUNDS = 3, 10
 _UNSET = " (may be unset)"
+# These classes have no tag, so their names are in no bytes.
+_RELEASED_NAMES = {
+    "ContactRecord": "Attendance",
+    "Exemption": "Excusal",
+    "JobUpdate": "Steering",
+    "RevocationJob": "Course",
+}
 
 
 def shapes() -> set[str]:
@@ -86,7 +93,7 @@ def _described(kind: Any, lines: dict[type, list[str]]) -> str:
             if kind.cls not in lines:
                 lines[kind.cls] = []  # first: a state contains a state
                 lines[kind.cls] = list(_members(kind, lines))
-            return kind.cls.__name__
+            return _name(kind.cls)
         case inspect.CustomType():  # tests/features/notes/releases_test.py has the bytes of a note at each level
             return "Str" if kind.cls is Note else kind.cls.__name__
         case inspect.EnumType():
@@ -100,8 +107,12 @@ def _described(kind: Any, lines: dict[type, list[str]]) -> str:
             return repr(kind)
 
 
+def _name(kind: type) -> str:
+    return _RELEASED_NAMES.get(kind.__name__, kind.__name__)
+
+
 def _members(kind: inspect.StructType, lines: dict[type, list[str]]) -> Iterator[str]:
-    name, form = kind.cls.__name__, "array" if kind.array_like else "object"
+    name, form = _name(kind.cls), "array" if kind.array_like else "object"
     yield f"{name} {form} tag={kind.tag} omit_defaults={kind.cls.__struct_config__.omit_defaults}"
     for number, (field, declared) in enumerate(zip(kind.fields, msgspec.structs.fields(kind.cls), strict=True)):
         unset = _UNSET if declared.default is msgspec.UNSET and not kind.array_like else ""
@@ -204,16 +215,16 @@ def _name_commands(state, name, at, chance):
 
 def _holder_commands(state, name, at, chance):
     """Return some decisions about a revocation and its holders."""
-    excusal = Excusal((chance.choice("abc"),), float(at))
+    exemption = Exemption((chance.choice("abc"),), float(at))
     failure = LastFailure("web", "host a", "0" * 16, "NotLoaded", False, float(at), at + 3600)
-    steering = Steering(chance.random() < 0.3, chance.choice([None, 60.0]), excusal, (chance.choice("ab"),))
+    steering = JobUpdate(chance.random() < 0.3, chance.choice([None, 60.0]), exemption, (chance.choice("ab"),))
     roots = tuple(root.id for root in state.roots)
     found = [
         BeginSteeredRevocation(name, at, state.roots_index, Stolen("service", "web"), roots, steering),
         SteerRevocation(f"steer {name}", at, steering),
-        DismissProcesses(f"dismiss {name}", at, "host a", excusal, at + 3600),
+        DismissProcesses(f"dismiss {name}", at, "host a", exemption, at + 3600),
         ExpectRepetition(f"repeat {name}", at, chance.random() < 0.7),
-        EndExcusals(at, excusal),
+        EndExcusals(at, exemption),
         KeepFailures(at, ((chance.choice("ab"), None), (chance.choice("abc"), failure))),
         KeepStranded(at, (StrandedLeaf("web", f"host {chance.choice('abcde')}", "aa", state.index, at, at + 3600),)),
     ]

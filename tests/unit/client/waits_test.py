@@ -7,7 +7,7 @@ import pytest
 from caserver.client import feed
 from caserver.client.waits import IN_CHANGE, USUAL, Waits
 from caserver.common.holder_times import PAUSE
-from caserver.server.holders.attendance import LINGER
+from caserver.server.holders.contacts import LINGER
 
 SIGNS, POLL = {"wait": "25s", "digest": "d", "longest": "1800s"}, {"wait": "25s"}
 

@@ -10,8 +10,8 @@ from contextlib import nullcontext
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
 from caserver.pki.spiffe import ServiceID, is_other_identity, parse_service_uri
 from caserver.server.acl.permissions import SERVICE_WRITE
-from caserver.server.api.attendance import attending
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
+from caserver.server.api.contacts import as_connected
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.agent import AgentSelf, Authorization, AuthorizeRequest
 from caserver.server.api.documents.debug_config import debug_config
@@ -137,7 +137,7 @@ async def get_leaf(node: NodeView, call: Call) -> Reply:
     call.check_namespace()
     check_ca(node, call)
     options = call.options
-    async with attending(node, call, call.tail):
+    async with as_connected(node, call, call.tail):
         with node.blocked.slot() if options.index else nullcontext():
             cached = await node.leaf_cache.leaf(
                 call.caller(node),

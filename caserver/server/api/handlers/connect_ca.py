@@ -35,9 +35,9 @@ from caserver.pki.post_quantum import trial
 from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import Caller
 from caserver.server.api import consent, status
-from caserver.server.api.attendance import asking_for_report, attending, is_unrecognized
 from caserver.server.api.call import Body, Call, NodeView, Reply, json_reply
 from caserver.server.api.cas import configuration_cas
+from caserver.server.api.contacts import as_connected, asking_for_report, is_unrecognized
 from caserver.server.api.documents import ca as documents
 from caserver.server.api.documents.ca import (
     CSR,
@@ -202,7 +202,7 @@ def roots_now(node: NodeView, call: Call) -> CAState | None:
 
 async def newer_roots(node: NodeView, call: Call, is_same: Callable[[], bool] | None = None) -> CAState:
     """Return this server's fresh state after the wait of a blocking query, and once it has roots."""
-    async with attending(node, call):
+    async with as_connected(node, call):
         is_same = None if is_unrecognized(node, call) else is_same
         has_waited = await block(node, call, with_servers(node, call.options, roots_index), is_same)
     if not has_waited:

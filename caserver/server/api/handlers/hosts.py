@@ -29,7 +29,7 @@ from caserver.server.api.freshness import reached
 from caserver.server.api.handlers.acl import acl_reply, id_of, list_reply, new_secret, read_acls, removed
 from caserver.server.api.handlers.connect_ca import https_servers
 from caserver.server.authority.grants.claims import address_warnings, sharing_warnings
-from caserver.server.holders.presence import Presence, Sighting
+from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.node.survey import Survey
 from caserver.server.operations.login import CreateJoinToken, EnsureInvited, RemoveHost, UpdateHost
 from caserver.server.replication.levels import require_level
@@ -199,7 +199,7 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
     )
 
 
-def _facts(host: Host, seen: Sighting, now: int, state: CAState) -> set[str]:
+def _facts(host: Host, seen: LastSeen, now: int, state: CAState) -> set[str]:
     """Name the counts of the status that include a host."""
     if not host.is_present:
         return {"gone"}

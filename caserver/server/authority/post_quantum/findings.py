@@ -93,7 +93,7 @@ def _reasons(holding: Holding, trial_id: str, now: int) -> set[str]:
 def _was_asked(process: Process, now: int) -> bool:
     """A process that seems replaced may only have lost its server during the trial."""
     if process.retired is Reason.REPLACED:
-        return process.may_run or now - process.sighting.last_at < GRACE
+        return process.may_run or now - process.last_seen.last_at < GRACE
     return not process.retired
 
 

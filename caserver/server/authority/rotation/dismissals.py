@@ -12,7 +12,7 @@ from caserver.remedies import Remedy, outside, run
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.evidence import finding_of
-from caserver.server.holders.excusals import excusal_of, out_of_contact
+from caserver.server.holders.exemptions import exemption_of, out_of_contact
 from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.reasons import Reason
@@ -41,8 +41,8 @@ class Dismissals:
         state = attempt.state
         census = await self._census(state, always=True)
         chosen = _vanished(census) if request.name is None else _named(state, census, request.name)
-        excusal = excusal_of([process for _, process in chosen], self._clock.now().timestamp())
-        ids = set(excusal.ids)
+        exemption = exemption_of([process for _, process in chosen], self._clock.now().timestamp())
+        ids = set(exemption.ids)
         findings = {
             (holding.service, holding.holder): (holding.holder, finding_of(holding, process, Reason.AWAY))
             for holding, process in chosen
@@ -54,7 +54,7 @@ class Dismissals:
                 max(holding.leaf.not_after, (process.report or holding.leaf).not_after) for holding, process in chosen
             )
             title = "the vanished machines" if request.name is None else printable(chosen[0][0].name[:_SHOWN_MAX])
-            command = DismissProcesses(attempt.caller.request_id, epoch_seconds(self._clock), title, excusal, until)
+            command = DismissProcesses(attempt.caller.request_id, epoch_seconds(self._clock), title, exemption, until)
             index = await attempt.commit_once(command)
         return HoldersDismissed(Group.of(in_order(findings.values())), index)
 

@@ -34,7 +34,7 @@ from caserver.server.ca_settings.config_reader import SHARED_KEYS
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.server.holders.census import AFTER_RESTORE, Census, Lag, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
-from caserver.server.holders.excusals import stranded_by
+from caserver.server.holders.exemptions import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN

@@ -13,7 +13,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.server.authority.rotation.revocation_plan import REPEATED, repeated
 from caserver.server.operations.ca import RevocationReport
-from caserver.server.state.machine.revocation import course_of, era_of, is_unfinished, latest_deletions
+from caserver.server.state.machine.revocation import era_of, is_unfinished, job_of, latest_deletions
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.stored.revocation_commands import ExpectRepetition
 
@@ -31,15 +31,15 @@ def is_repetition(state: CAState, wanted: Stolen, now: int) -> bool:
     After a deletion, a new secret, a restore or a further root, the same words may be meant to end further leaves.
     """
     revocation = state.revocation
-    if not (revocation and (course := revocation.course) and course.expects_repetition) or is_unfinished(state):
+    if not (revocation and (job := revocation.job) and job.expects_repetition) or is_unfinished(state):
         return False
     stolen = revocation.stolen[-1]
     return (
         repeated(state, wanted) == stolen
         and _is_ambiguous(state, wanted)
-        and abs(now - course.ended_at) <= EXPECTED_FOR
-        and course.began_in == era_of(state)
-        and all(root.create_index < course.ended_index for root in state.roots)
+        and abs(now - job.ended_at) <= EXPECTED_FOR
+        and job.began_in == era_of(state)
+        and all(root.create_index < job.ended_index for root in state.roots)
         and (stolen.kind == "host" or revocation.deletions == latest_deletions(state))  # it would hit the replacement
     )
 
@@ -62,8 +62,6 @@ def _is_ambiguous(state: CAState, wanted: Stolen) -> bool:
 
 def expectation(state: CAState, request_id: str, now: int, *, is_blocked: bool) -> ExpectRepetition | None:
     """Return the command for a request that gives no orders; None if the expectation stays as it is."""
-    course = course_of(state)
+    job = job_of(state)
     is_expected = is_blocked and is_unfinished(state)
-    return (
-        ExpectRepetition(request_id, now, is_expected) if course and course.expects_repetition != is_expected else None
-    )
+    return ExpectRepetition(request_id, now, is_expected) if job and job.expects_repetition != is_expected else None

@@ -1,7 +1,7 @@
 """Ends stolen leaves, on the leader: stop new leaves for the thief, rotate, shorten the chains, withdraw the old roots.
 
 The state says what is left, so any leader continues, and a repeated request has no second effect. A step needs the evidence
-that the holders have followed the former one, and so does the end. If the revocation has a course, the leader takes each step
+that the holders have followed the former one, and so does the end. If the revocation has a job, the leader takes each step
 as soon as ``revocation_progress.next_move`` allows it. Otherwise, as below level 5, a caller requests each step.
 
 A second revocation joins an unfinished revocation, and rotates again. A request for the same host or token only continues
@@ -50,7 +50,7 @@ from caserver.server.authority.rotation.revocation_reports import Look, Observer
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, OwnWrite, Write
 from caserver.server.holders.census import TakeCensus
-from caserver.server.holders.excusals import to_skip
+from caserver.server.holders.exemptions import to_skip
 from caserver.server.holders.pods import PodLeaves
 from caserver.server.holders.records import Records
 from caserver.server.holders.reissue import urgent_window
@@ -69,9 +69,9 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import BEGUN, course_of, deliveries, is_held, is_unfinished, revoked_roots
+from caserver.server.state.machine.revocation import BEGUN, deliveries, is_held, is_unfinished, job_of, revoked_roots
 from caserver.server.state.stored.commands import BeginRevocation, EndRevocation
-from caserver.server.state.stored.holders import Excusal, Steering
+from caserver.server.state.stored.holders import Exemption, JobUpdate
 from caserver.server.state.stored.model import CARoot, CAState, RootID, Stolen
 from caserver.server.state.stored.results import Refused
 from caserver.server.state.stored.revocation_commands import (
@@ -274,16 +274,16 @@ class Revocations:
         if is_blocked or not (request.orders and (beginning or is_unfinished(state))):
             now = epoch_seconds(self._clock)
             return beginning or expectation(state, attempt.caller.request_id, now, is_blocked=is_blocked)
-        skip = Excusal()
+        skip = Exemption()
         if request.orders.skip_away:
             after = apply(state, beginning)[0] if beginning else state
             skip = to_skip(after, await self._census(after, always=True), self._clock.now().timestamp())
         # A beginning replaces the root, so no file has the bundle yet.
         delivered = set(() if beginning else request.delivered or ()).difference(_outdated_files(state, request))
-        steering = Steering(request.orders.hold, request.orders.settle, skip, tuple(sorted(delivered)))
+        update = JobUpdate(request.orders.hold, request.orders.settle, skip, tuple(sorted(delivered)))
         if beginning:
-            return BeginSteeredRevocation(**asdict(beginning), steering=steering)
-        return SteerRevocation(attempt.caller.request_id, epoch_seconds(self._clock), steering)
+            return BeginSteeredRevocation(**asdict(beginning), update=update)
+        return SteerRevocation(attempt.caller.request_id, epoch_seconds(self._clock), update)
 
     async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
@@ -403,13 +403,13 @@ def _is_watched(state: CAState, leadership: Leadership) -> bool:
 
 
 def _needs_no_caller(state: CAState, _leadership: Leadership) -> bool:
-    """Select whether the leader goes on by itself. Without a course, it only records the end."""
-    course = course_of(state)
-    return is_unfinished(state) and (not course.is_held if course else not revoked_roots(state))
+    """Select whether the leader goes on by itself. Without a job, it only records the end."""
+    job = job_of(state)
+    return is_unfinished(state) and (not job.is_held if job else not revoked_roots(state))
 
 
 def _afterwards(state: CAState) -> str:
-    return "the leader goes on by itself" if course_of(state) and not is_held(state) else "repeat the command"
+    return "the leader goes on by itself" if job_of(state) and not is_held(state) else "repeat the command"
 
 
 def _outdated_files(state: CAState, request: Revoke) -> list[str]:
@@ -417,10 +417,10 @@ def _outdated_files(state: CAState, request: Revoke) -> list[str]:
 
     The request may only repeat the line for the former file. If it counted, that partner would keep the stolen root.
     """
-    course = course_of(state)
-    if not (request.orders and course and is_unfinished(state)) or deliveries(state, course):
+    job = job_of(state)
+    if not (request.orders and job and is_unfinished(state)) or deliveries(state, job):
         return []
-    return [name for name in request.delivered or () if name in course.delivered]
+    return [name for name in request.delivered or () if name in job.delivered]
 
 
 def _occasion(state: CAState, _leadership: Leadership) -> object:

@@ -26,7 +26,7 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.join_groups import open_join_tokens, same_group
 from caserver.server.state.machine.name_bars import ways_back
 from caserver.server.state.machine.removals import removals_of
-from caserver.server.state.machine.revocation import course_of, is_unfinished, latest_deletions, revoked_roots
+from caserver.server.state.machine.revocation import is_unfinished, job_of, latest_deletions, revoked_roots
 from caserver.server.state.stored.acl import WRITE, ACLMode, Grant
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import NAME_BARS_LEVEL
@@ -92,9 +92,9 @@ def _refuse_namesake(state: CAState, former: Stolen | None, found: Stolen) -> No
 
     The leader may finish while nobody watches, so the caller cannot know that the name has a new meaning.
     """
-    course = course_of(state)
+    job = job_of(state)
     host = state.acl.host(found.id) if former and found.kind == "host" else None
-    if course and host and host.create_index < course.ended_index:
+    if job and host and host.create_index < job.ended_index:
         remedy = run("revoke -continue", to="see the result")
         raise Conflict(
             f"the revocation of the {former} has finished, and another host has taken its name meanwhile; nothing has changed"

@@ -24,7 +24,7 @@ from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, RevocationStep
 from caserver.server.operations.revocation import Cause, Wait
 from caserver.server.state.stored.edits import Edits
-from caserver.server.state.stored.holders import Course
+from caserver.server.state.stored.holders import RevocationJob
 from caserver.server.state.stored.model import CAState, RootID, Stolen
 from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
 
@@ -71,7 +71,7 @@ def is_too_early(evidence: Evidence, *, force: bool) -> bool:
     return bool(evidence.moving_reporters if force else evidence.awaited)
 
 
-def next_move(verdict: Verdict, course: Course | None, calm_for: float, *, force: bool) -> tuple[Move, list[Wait]]:
+def next_move(verdict: Verdict, job: RevocationJob | None, calm_for: float, *, force: bool) -> tuple[Move, list[Wait]]:
     """Choose the next step, and return it with the timers that still run.
 
     ``calm_for`` are the seconds since this leader has last waited for a holder. A step that comes too early cuts off honest
@@ -79,21 +79,21 @@ def next_move(verdict: Verdict, course: Course | None, calm_for: float, *, force
     """
     # A reader of the bundle needs no token, so it may be the thief.
     waits = [wait for wait in verdict.timers if not (force and wait.cause == Cause.READERS)]
-    if verdict.is_held_up(force=force) or (course and course.is_held):
+    if verdict.is_held_up(force=force) or (job and job.is_held):
         return Move.WAIT, waits
-    if course and (left := _settle_time(verdict, course) - calm_for) > 0:
+    if job and (left := _settle_time(verdict, job) - calm_for) > 0:
         waits.append(Wait(Cause.SETTLE, ceil(left), f"programs get time to load {_LOADED[verdict.step]}"))
     return Move.WAIT if waits else _AFTER[verdict.step], waits
 
 
-def _settle_time(verdict: Verdict, course: Course) -> float:
+def _settle_time(verdict: Verdict, job: RevocationJob) -> float:
     """A reload command may end before its program has loaded anything, so only a verified holder needs no time."""
     evidence = verdict.evidence
-    given = SETTLE if course.settle is None else course.settle
+    given = SETTLE if job.settle is None else job.settle
     if verdict.step is RevocationStep.WITHDRAW:
         return given if evidence.unverified else 0.0
     is_verified = evidence.verified and not (evidence.unverified or evidence.has_unseen or verdict.unknown)
-    return 0.0 if is_verified and course.settle is None else given
+    return 0.0 if is_verified and job.settle is None else given
 
 
 def judge(

@@ -29,7 +29,7 @@ from caserver.server.operations.ca import Confirmations, RevocationReport
 from caserver.server.operations.revocation import Details, Wait
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.federation_apply import partners_of
-from caserver.server.state.machine.revocation import course_of, deliveries, is_held
+from caserver.server.state.machine.revocation import deliveries, is_held, job_of
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
 _RUNNING_SHARE = 0.2  # of the pause between two censuses; a look without one costs far less
@@ -105,7 +105,7 @@ class Observer:
             delivered=_delivered(state, delivered, is_moot=has_ended or not has_reports),
         )
         calm_for = self._calm_for(state, verdict, force=force, may_start=is_census)
-        move, waits = next_move(verdict, course_of(state), calm_for, force=force)
+        move, waits = next_move(verdict, job_of(state), calm_for, force=force)
         # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
         is_ahead = bool(plans.root_changes(state, gone))
         if is_ahead or has_ended:
@@ -141,9 +141,9 @@ class Observer:
         """Return the seconds since a holder was last awaited.
 
         Only a census starts that time. Neither that of a plan nor an outdated one does, nor the rare ones before the leader has
-        a course.
+        a job.
         """
-        if course_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
+        if job_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
             return 0.0
         now = self._clock.monotonic()
         ways = [is_forced for is_forced in (False, True) if not verdict.is_held_up(force=is_forced)]
@@ -165,8 +165,8 @@ class Observer:
     def _bare_report(self, state: CAState, root_ids: tuple[RootID, ...]) -> RevocationReport:
         """Return a report without evidence about holders."""
         revocation = state.revocation or Revocation((), (), (), 0)
-        course = revocation.course
-        details = Details(finishes=True, is_held=course.is_held, settle=course.settle) if course else Details()
+        job = revocation.job
+        details = Details(finishes=True, is_held=job.is_held, settle=job.settle) if job else Details()
         return RevocationReport(
             stolen=tuple(map(_identity, revocation.stolen)),
             root_ids=root_ids,
@@ -181,7 +181,7 @@ class Observer:
     ) -> RevocationReport:
         pod_leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, pod_leaves, going, epoch_seconds(self._clock))
-        unseen = plans.blind_spots(state, verdict, census, going, has_details=course_of(state) is not None)
+        unseen = plans.blind_spots(state, verdict, census, going, has_details=job_of(state) is not None)
         warnings = [*report.warnings, *plans.later_deletions(state, census), *unseen, *departure_warnings(state)]
         if pod_leaves:
             warnings.append(OLD_ROOTS)
@@ -193,7 +193,7 @@ def _delivered(state: CAState, given: Sequence[str], *, is_moot: bool) -> list[s
     """Return the partners that need no new file. A server of an earlier release cannot pass on that a file was delivered."""
     if is_moot:
         return [partner.trust_domain for partner in partners_of(state)]
-    return [*given, *deliveries(state, course_of(state))]
+    return [*given, *deliveries(state, job_of(state))]
 
 
 def _identity(stolen: Stolen) -> Note:
@@ -226,10 +226,10 @@ def _with_holders(
     )
 
 
-def _details(course: Details, verdict: Verdict, census: Census, waits: Sequence[Wait], *, is_ahead: bool) -> Details:
+def _details(job: Details, verdict: Verdict, census: Census, waits: Sequence[Wait], *, is_ahead: bool) -> Details:
     evidence = verdict.evidence
     return replace(
-        course,
+        job,
         waits=tuple(sorted(waits, key=lambda wait: -wait.seconds)),
         behind=tuple(finding.sent for finding in evidence.behind[:NAMED_MAX]),
         blockers=Group.of(evidence.blockers),

@@ -1,6 +1,6 @@
-"""Stores the facts about holders that a backup must have: failures, and calls that end an excusal.
+"""Stores the facts about holders that a backup must have: failures, and calls that end an exemption.
 
-The leader reads each new record once. Only a change causes a log entry, and only the call of an excused holder a census.
+The leader reads each new record once. Only a change causes a log entry, and only the call of an exempted holder a census.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from caserver.common.awaiting import first
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.server.holders.census import TakeCensus
-from caserver.server.holders.excusals import Excused, excusals_of
+from caserver.server.holders.exemptions import Exempted, exemptions_of
 from caserver.server.holders.failures import failure_changes
 from caserver.server.holders.records import Records
 from caserver.server.raft.ports import Leadership
@@ -85,28 +85,28 @@ class FailureKeeper(_Keeper):
             await commit(self._log, KeepFailures(int(now), part))
 
 
-class ExcusalKeeper(_Keeper):
+class ExemptionKeeper(_Keeper):
     """Removes the skips and dismissals of processes that have called again from the state."""
 
     def __init__(self, log: Log, records: Records, clock: Clock, census: TakeCensus) -> None:
         super().__init__(log, records, clock)
         self._census = census
-        self._excused = Excused()
+        self._exempted = Exempted()
 
     @staticmethod
     def _occasion(state: CAState, leadership: Leadership) -> object:
-        excusals = excusals_of(state)
-        return (leadership.term, state.restored_index, excusals) if any(excusals) else None
+        exemptions = exemptions_of(state)
+        return (leadership.term, state.restored_index, exemptions) if any(exemptions) else None
 
     async def _store(self, after: int) -> None:
         self._pause = _PAUSE
-        if after and not self._excused.may_have_sent(
+        if after and not self._exempted.may_have_sent(
             [*self._records.after(after), *self._records.contacts_after(after)]
         ):
             return
         state = self._log.state
         census = await self._census(state, always=True)
         self._pause = max(_PAUSE, census.pause)
-        self._excused = Excused.of(state, census)
-        if (excusal := self._excused.outdated).ids:
-            await commit(self._log, EndExcusals(epoch_seconds(self._clock), excusal))
+        self._exempted = Exempted.of(state, census)
+        if (exemption := self._exempted.outdated).ids:
+            await commit(self._log, EndExcusals(epoch_seconds(self._clock), exemption))

@@ -14,7 +14,7 @@ may change with its version, no clock and no keyring. Times, serial numbers and 
 * ``federation_apply``: partners. ``jwt_apply``: the keys of JWT-SVIDs. ``trial_apply``: the trial of ML-DSA.
 * ``trust_apply``: denied services, distrusted roots and dropped links.
   ``theft``: which keys a stolen root key takes with it.
-* ``revocation``: its beginning, course and end. ``holders_apply``: dismissed, stranded and failing holders.
+* ``revocation``: its beginning, job and end. ``holders_apply``: dismissed, stranded and failing holders.
 * ``removals``: keeps removed roots and hosts from returning. ``given_roots``: remembers external roots.
 * ``restore_apply``: the commands of a restore.
   ``restore_rules``, ``restore_inputs``: what it takes from the backup, and what it keeps.

@@ -36,7 +36,7 @@ from caserver.server.state.machine.grants_apply import (
 )
 from caserver.server.state.machine.holders_apply import (
     dismiss_processes,
-    end_excusals,
+    end_exemptions,
     keep_failures,
     keep_stranded,
     without_expired_holders,
@@ -500,7 +500,7 @@ _STEPS: Mapping[type[Command], Callable[[CAState, Any], Step]] = {
     ExpectRepetition: expect_repetition,
     EndRevocation: end_revocation,
     DismissProcesses: dismiss_processes,
-    EndExcusals: end_excusals,
+    EndExcusals: end_exemptions,
     KeepFailures: keep_failures,
     KeepStranded: keep_stranded,
     IssueLeaves: issue_leaves,

@@ -19,7 +19,7 @@ def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAStat
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
     index = state.next_index
-    added = dict.fromkeys(command.excusal.ids, Dismissal(command.excusal.at, command.until))
+    added = dict.fromkeys(command.exemption.ids, Dismissal(command.exemption.at, command.until))
     return replace(
         state,
         index=index,
@@ -28,17 +28,17 @@ def dismiss_processes(state: CAState, command: DismissProcesses) -> tuple[CAStat
     ), Applied(index)
 
 
-def end_excusals(state: CAState, command: EndExcusals) -> tuple[CAState, Result]:
+def end_exemptions(state: CAState, command: EndExcusals) -> tuple[CAState, Result]:
     """Remove the skips and dismissals."""
-    ids = set(command.excusal.ids)
-    until = command.excusal.at
+    ids = set(command.exemption.ids)
+    until = command.exemption.at
     dismissed = Map(
         {name: found for name, found in (state.dismissed or Map()).items() if name not in ids or found.at > until}
     )
     revocation = state.revocation
-    if revocation and revocation.course:
-        skipped = Map({name: at for name, at in revocation.course.skipped.items() if name not in ids or at > until})
-        revocation = replace(revocation, course=replace(revocation.course, skipped=skipped))
+    if revocation and revocation.job:
+        skipped = Map({name: at for name, at in revocation.job.skipped.items() if name not in ids or at > until})
+        revocation = replace(revocation, job=replace(revocation.job, skipped=skipped))
     index = state.next_index
     return replace(state, index=index, dismissed=dismissed or UNSET, revocation=revocation), Applied(index)
 

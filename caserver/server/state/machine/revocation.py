@@ -1,6 +1,6 @@
 """Revocations in the state: their beginning, and what they keep away. Pure functions.
 
-Only beginning, course and end are commands. The steps are a rotation and withdrawals, and the trust bundle tells how far they are.
+Only beginning, job and end are commands. The steps are a rotation and withdrawals, and the trust bundle tells how far they are.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from caserver.server.state.machine.request_ids import refuse_duplicate, with_req
 from caserver.server.state.machine.restore_inputs import RestoreInputs
 from caserver.server.state.stored.acl import ACLState, with_hosts, with_tokens
 from caserver.server.state.stored.commands import BeginRevocation, DeleteHost, DeleteToken, EndRevocation
-from caserver.server.state.stored.holders import Course, Steering
+from caserver.server.state.stored.holders import JobUpdate, RevocationJob
 from caserver.server.state.stored.login import Bar
 from caserver.server.state.stored.model import CARoot, CAState, Removals, RequestRecord, Revocation, RootID
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
@@ -75,17 +75,17 @@ def begin_revocation(state: CAState, command: BeginRevocation) -> tuple[CAState,
 
 
 def steer_revocation(state: CAState, command: SteerRevocation) -> tuple[CAState, Result]:
-    """Change the course of the unfinished revocation."""
+    """Change the job of the unfinished revocation."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
     if not (state.revocation and is_unfinished(state)):
         return state, Refused(Reason.INVALID, "no revocation is unfinished")
     index = state.next_index
-    course = _steered(state, state.revocation.course or Course(), command.steering)
+    job = _steered(state, state.revocation.job or RevocationJob(), command.update)
     return replace(
         state,
         index=index,
-        revocation=replace(state.revocation, course=course, is_open=True),
+        revocation=replace(state.revocation, job=job, is_open=True),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "steered")),
     ), Applied(index)
 
@@ -94,14 +94,14 @@ def expect_repetition(state: CAState, command: ExpectRepetition) -> tuple[CAStat
     """Store whether the caller of the latest revocation may repeat its request."""
     if (refusal := refuse_duplicate(state, command.request_id)) is not None:
         return state, refusal
-    if not (state.revocation and state.revocation.course):
+    if not (state.revocation and state.revocation.job):
         return state, Refused(Reason.INVALID, "the leader does not finish the latest revocation")
-    course = replace(state.revocation.course, expects_repetition=command.is_expected)
+    job = replace(state.revocation.job, expects_repetition=command.is_expected)
     index = state.next_index
     return replace(
         state,
         index=index,
-        revocation=replace(state.revocation, course=course),
+        revocation=replace(state.revocation, job=job),
         requests=with_request(state, command.request_id, RequestRecord(command.at, index, "noted")),
     ), Applied(index)
 
@@ -111,36 +111,36 @@ def era_of(state: CAState) -> tuple[int, str]:
     return state.restored_index, sealed_key_id(state.sealed_hmac_key) if state.sealed_hmac_key else ""
 
 
-def course_of(state: CAState) -> Course | None:
-    """Return the course of the latest revocation; None if its caller takes the steps."""
-    return (state.revocation and state.revocation.course) or None
+def job_of(state: CAState) -> RevocationJob | None:
+    """Return the job of the latest revocation; None if its caller takes the steps."""
+    return (state.revocation and state.revocation.job) or None
 
 
 def is_held(state: CAState) -> bool:
     """Return whether an unfinished revocation is on hold."""
-    course = course_of(state)
-    return course is not None and course.is_held and is_unfinished(state)
+    job = job_of(state)
+    return job is not None and job.is_held and is_unfinished(state)
 
 
-def deliveries(state: CAState, course: Course | None) -> tuple[str, ...]:
+def deliveries(state: CAState, job: RevocationJob | None) -> tuple[str, ...]:
     """Return the partners that have the present trust bundle as a file. Each change of the bundle needs a new file."""
-    return course.delivered if course and course.delivered_roots == _bundle(state) else ()
+    return job.delivered if job and job.delivered_roots == _bundle(state) else ()
 
 
 def _bundle(state: CAState) -> tuple[str, ...]:
     return tuple(root.id for root in state.roots)
 
 
-def _steered(state: CAState, course: Course, steering: Steering) -> Course:
-    delivered = tuple(sorted({*deliveries(state, course), *steering.delivered}))
-    is_kept = steering.is_held and not delivered  # a hold must not make a repeated ``-delivered`` look new
-    return Course(
-        is_held=steering.is_held,
-        settle=course.settle if steering.settle is None else steering.settle,
-        skipped=course.skipped.update(dict.fromkeys(steering.skip.ids, steering.skip.at)),
-        delivered=course.delivered if is_kept else delivered,
-        delivered_roots=course.delivered_roots if is_kept else _bundle(state),
-        began_in=course.began_in,
+def _steered(state: CAState, job: RevocationJob, update: JobUpdate) -> RevocationJob:
+    delivered = tuple(sorted({*deliveries(state, job), *update.delivered}))
+    is_kept = update.is_held and not delivered  # a hold must not make a repeated ``-delivered`` look new
+    return RevocationJob(
+        is_held=update.is_held,
+        settle=job.settle if update.settle is None else update.settle,
+        skipped=job.skipped.update(dict.fromkeys(update.skip.ids, update.skip.at)),
+        delivered=job.delivered if is_kept else delivered,
+        delivered_roots=job.delivered_roots if is_kept else _bundle(state),
+        began_in=job.began_in,
     )
 
 
@@ -150,9 +150,9 @@ def restored_revocation(restore: RestoreInputs) -> Revocation | UnsetType:
     The restored state may lack holders, or bring back the access of the thief. So an operator must decide to go on.
     """
     revocation = restore.root_source.revocation
-    if not (revocation and revocation.course and is_unfinished(restore.root_source)):
+    if not (revocation and revocation.job and is_unfinished(restore.root_source)):
         return revocation
-    return replace(revocation, course=Course(is_held=True, settle=revocation.course.settle))
+    return replace(revocation, job=RevocationJob(is_held=True, settle=revocation.job.settle))
 
 
 def end_revocation(state: CAState, command: EndRevocation) -> tuple[CAState, Result]:
@@ -160,10 +160,8 @@ def end_revocation(state: CAState, command: EndRevocation) -> tuple[CAState, Res
     if not state.revocation or revoked_roots(state):
         return state, Refused(Reason.INVALID, "no revocation has withdrawn all its roots")
     index = state.next_index
-    course = state.revocation.course and replace(state.revocation.course, ended_index=index, ended_at=command.at)
-    return replace(state, index=index, revocation=replace(state.revocation, is_open=False, course=course)), Applied(
-        index
-    )
+    job = state.revocation.job and replace(state.revocation.job, ended_index=index, ended_at=command.at)
+    return replace(state, index=index, revocation=replace(state.revocation, is_open=False, job=job)), Applied(index)
 
 
 def after_return(state: CAState, root_ids: tuple[RootID, ...]) -> CAState:
@@ -231,16 +229,16 @@ def _joined(state: CAState, command: BeginRevocation) -> Revocation:
         compromised=tuple(each for each in root_ids if each in compromised),
         valid_until=max([0, *(_last_leaf(state, each, command.at) for each in state.roots if each.id not in root_ids)]),
         is_open=bool(withdrawn or root_ids) if state.level >= EndRevocation.level else UNSET,
-        course=_first_course(state, before, command),
+        job=_first_job(state, before, command),
     )
 
 
-def _first_course(state: CAState, before: Revocation, command: BeginRevocation) -> Course | UnsetType:
+def _first_job(state: CAState, before: Revocation, command: BeginRevocation) -> RevocationJob | UnsetType:
     """A further revocation keeps the settle time and the hold of an unfinished one. It inherits no skip."""
-    kept = Course(before.course.is_held, before.course.settle) if before.course else UNSET
+    kept = RevocationJob(before.job.is_held, before.job.settle) if before.job else UNSET
     if not isinstance(command, BeginSteeredRevocation):
         return kept
-    return _steered(state, replace(kept or Course(), began_in=era_of(state)), command.steering)
+    return _steered(state, replace(kept or RevocationJob(), began_in=era_of(state)), command.update)
 
 
 def _last_leaf(state: CAState, root: CARoot, now: int) -> int:

@@ -7,7 +7,7 @@
 * ``acl``: tokens and policies. ``login``: auth methods, binding rules and hosts. ``edits``: the times of their edits.
   ``name_bar``: the refused name of a host, with its command.
 * ``federation``: partners. ``jwt_issuer``: the keys of JWT-SVIDs.
-  ``holders``: dismissals, failures and the course of a revocation.
+  ``holders``: dismissals, failures and the job of a revocation.
 * ``sealed``: the form of an encrypted value. ``custody``: who keeps the keys of an issuer.
   ``value``, ``command``: the base classes.
 """

@@ -6,11 +6,11 @@ from immutables import Map
 
 from caserver.server.state.stored.value import Value
 
-EXCUSED_MAX = 12_000  # processes that fit into one command
+EXEMPTED_MAX = 12_000  # processes that fit into one command
 SETTLE_MAX = 3600  # seconds
 
 
-class Excusal(Value, frozen=True):
+class Exemption(Value, frozen=True):
     """Processes that nothing waits for, until they call again."""
 
     ids: tuple[str, ...] = ()
@@ -20,7 +20,7 @@ class Excusal(Value, frozen=True):
 class Dismissal(Value, frozen=True, array_like=True, gc=False):
     """An operator has declared a process gone."""
 
-    at: float  # as in ``Excusal``
+    at: float  # as in ``Exemption``
     until: int  # its leaves have expired then
 
 
@@ -48,12 +48,12 @@ class LastFailure(Value, frozen=True, array_like=True, gc=False):
     has_leaf: bool = True  # otherwise it makes no holder
 
 
-class Course(Value, frozen=True):
+class RevocationJob(Value, frozen=True):
     """The orders by which the leader finishes a revocation. ``-force`` is none of them: it needs an operator who watches."""
 
     is_held: bool = False
     settle: float | None = None  # least seconds for programs to load each step; None: the default
-    skipped: Map[str, float] = Map()  # process -> ``Excusal.at``
+    skipped: Map[str, float] = Map()  # process -> ``Exemption.at``
     delivered: tuple[str, ...] = ()  # partners that have got a file
     delivered_roots: tuple[str, ...] = ()  # the trust bundle in that file
     ended_index: int = 0  # 0 until the end
@@ -62,10 +62,10 @@ class Course(Value, frozen=True):
     expects_repetition: bool = False  # its last caller has given up, and no request has followed
 
 
-class Steering(Value, frozen=True):
-    """A change of the ``Course``. Skips and deliveries are added."""
+class JobUpdate(Value, frozen=True):
+    """A change of the ``RevocationJob``. Skips and deliveries are added."""
 
     is_held: bool = False
     settle: float | None = None  # None: it stays
-    skip: Excusal = Excusal()
+    skip: Exemption = Exemption()
     delivered: tuple[str, ...] = ()

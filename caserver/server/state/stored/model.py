@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import Literal, NewType
 
 from immutables import Map
-from msgspec import UNSET, UnsetType, structs
+from msgspec import UNSET, UnsetType, field, structs
 
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.custody import Custody, Keeper
 from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.federation import BundleSequence, Federation
-from caserver.server.state.stored.holders import Course, Dismissal, LastFailure, StrandedLeaf
+from caserver.server.state.stored.holders import Dismissal, LastFailure, RevocationJob, StrandedLeaf
 from caserver.server.state.stored.jwt_issuer import JWTIssuer
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 from caserver.server.state.stored.login import Bar, Claim, Principal
@@ -312,7 +312,7 @@ class Revocation(Value, frozen=True):
     valid_until: int  # last expiry of stolen leaves under roots that stay; 0: there are none
     deletions: tuple[bytes, str] = (b"", "")  # ``latest_deletions`` at the beginning; it covers all up to these
     is_open: bool | UnsetType = UNSET  # the holders have yet to confirm the withdrawal; level 4
-    course: Course | UnsetType = UNSET  # the leader takes its steps; level 5
+    job: RevocationJob | UnsetType = field(default=UNSET, name="course")  # the leader takes its steps; level 5
 
 
 class PendingKey(Value, frozen=True):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from typing import ClassVar
 
+from msgspec import field
+
 from caserver.server.state.stored.command import BaseCommand
-from caserver.server.state.stored.holders import Excusal, LastFailure, Steering, StrandedLeaf
+from caserver.server.state.stored.holders import Exemption, JobUpdate, LastFailure, StrandedLeaf
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import Index, RootID, Stolen
 
@@ -35,7 +37,7 @@ class BeginSteeredRevocation(BeginRevocation, frozen=True):
 
     level: ClassVar[int] = PRESENCE_LEVEL
 
-    steering: Steering
+    update: JobUpdate = field(name="steering")
 
 
 class SteerRevocation(BaseCommand, frozen=True):
@@ -45,7 +47,7 @@ class SteerRevocation(BaseCommand, frozen=True):
 
     request_id: str
     at: int
-    steering: Steering
+    update: JobUpdate = field(name="steering")
 
 
 class ExpectRepetition(BaseCommand, frozen=True):
@@ -66,17 +68,17 @@ class DismissProcesses(BaseCommand, frozen=True):
     request_id: str
     at: int
     title: str  # for the audit trail
-    excusal: Excusal
+    exemption: Exemption = field(name="excusal")
     until: int
 
 
 class EndExcusals(BaseCommand, frozen=True):
-    """End the skips and dismissals of processes that have called again. Those after ``excusal.at`` stay."""
+    """End the skips and dismissals of processes that have called again. Those after ``exemption.at`` stay."""
 
     level: ClassVar[int] = PRESENCE_LEVEL
 
     at: int
-    excusal: Excusal
+    exemption: Exemption = field(name="excusal")
 
 
 class KeepStranded(BaseCommand, frozen=True):

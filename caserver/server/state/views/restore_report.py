@@ -17,7 +17,7 @@ from caserver.server.state.machine.device_keys import keys_in_use, predates_dest
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import barred_in, bars_of, name_bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
-from caserver.server.state.machine.revocation import course_of, is_unfinished
+from caserver.server.state.machine.revocation import is_unfinished, job_of
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
@@ -84,7 +84,7 @@ def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int,
             effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
         )
     )
-    held = [_ON_HOLD] if is_unfinished(after) and course_of(after) else []
+    held = [_ON_HOLD] if is_unfinished(after) and job_of(after) else []
     return RestoreReport(changes, (*held, *_warnings(before, snapshot, after, changes, is_own=is_own)))
 
 

@@ -37,7 +37,7 @@ MAY_COMMIT = {
     "authority/federation/refresh.py": {"Refresh._attempt"},
     "authority/jwts/keys.py": {"JWTKeys._step"},
     "authority/post_quantum/trials.py": {"Trials._run"},  # ends a trial, also if its caller is gone
-    "authority/upkeep/holder_facts.py": {"ExcusalKeeper._store", "FailureKeeper._store"},
+    "authority/upkeep/holder_facts.py": {"ExemptionKeeper._store", "FailureKeeper._store"},
     "authority/upkeep/cleanups.py": {"Cleanups._attempt"},
     "authority/upkeep/maintenance.py": {"Maintenance._take"},
     "authority/upkeep/resealing.py": {"Resealing.step"},

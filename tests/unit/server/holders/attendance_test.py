@@ -3,16 +3,16 @@
 from itertools import count
 
 from caserver.server.daemon.supervision import Supervisor
-from caserver.server.holders.attendance import LINGER, Attendance, AttendanceTable, OwnContacts
+from caserver.server.holders.contacts import LINGER, ContactRecord, ContactTable, OwnContacts
 from tests.testkit.doubles.fakes import ManualClock
 
 
 def test_a_caller_with_many_names_or_services_displaces_only_its_own_records():
-    table = AttendanceTable(most=100)
-    honest = Attendance("token a at ::1", "1", "n1", at=1.0)
-    expired = Attendance("token b at ::1", "2", "n1", left_at=5)
-    orphaned = Attendance("token d at ::1", "1", "n1", "a stopped server", at=0.5)
-    flood = [Attendance(f"token c on {name}", "1", "n1", at=2.0, services=("x",) * 9) for name in range(500)]
+    table = ContactTable(most=100)
+    honest = ContactRecord("token a at ::1", "1", "n1", at=1.0)
+    expired = ContactRecord("token b at ::1", "2", "n1", left_at=5)
+    orphaned = ContactRecord("token d at ::1", "1", "n1", "a stopped server", at=0.5)
+    flood = [ContactRecord(f"token c on {name}", "1", "n1", at=2.0, services=("x",) * 9) for name in range(500)]
 
     for number, record in enumerate([honest, expired, orphaned, *flood], 1):
         table.add(record, number, expired_at=5)
@@ -22,16 +22,16 @@ def test_a_caller_with_many_names_or_services_displaces_only_its_own_records():
 
 
 def test_only_the_latest_record_of_a_contact_is_passed_on():
-    table = AttendanceTable()
+    table = ContactTable()
     for number, reporter in enumerate("abcb", 1):
-        table.add(Attendance("host a", reporter, "n1"), number, expired_at=0)
+        table.add(ContactRecord("host a", reporter, "n1"), number, expired_at=0)
 
     assert [[number for number, _ in table.after(after, 2)] for after in (0, 1, 4)] == [[1, 3], [3, 4], []]
 
 
 async def test_a_server_that_has_stalled_does_not_take_its_hosts_for_away():
     clock = ManualClock()
-    table = AttendanceTable()
+    table = ContactTable()
     numbers = count(1)
 
     def write(record):

@@ -337,11 +337,11 @@ def test_the_state_file_of_a_host_keeps_its_mldsa_leaf(sample: Sample, tmp_path:
 class TestHolders:
     def test_the_revocation_keeps_its_orders(self, sample: Sample, read: Read) -> None:
         revocation = read(sample).revocation
-        course = revocation.course
+        job = revocation.job
 
         assert [stolen.id for stolen in revocation.stolen] == [sample.facts["hosts"]["stolen"]]
         assert list(revocation.root_ids) == sample.facts["revocation"]["RootIDs"]
-        assert (course.is_held, course.settle, course.ended_index, len(course.skipped)) == (False, 2, 0, 4)
+        assert (job.is_held, job.settle, job.ended_index, len(job.skipped)) == (False, 2, 0, 4)
 
     def test_dismissed_failing_and_stranded_holders_stay(self, sample: Sample, read: Read) -> None:
         state, hosts = read(sample), sample.facts["hosts"]

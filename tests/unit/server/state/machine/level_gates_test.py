@@ -56,8 +56,8 @@ def test_no_command_sets_a_member_of_a_later_level(level, part):
 
 def test_a_restore_at_the_first_level_has_no_rule_for_later_members():
     snapshot = replace(Examples().state(), cluster_id=initialized().cluster_id)
-    # A course is put on hold at every level: no server of an older release can read a snapshot that has one.
-    snapshot = replace(snapshot, revocation=replace(snapshot.revocation, course=UNSET))
+    # A job is put on hold at every level: no server of an older release can read a snapshot that has one.
+    snapshot = replace(snapshot, revocation=replace(snapshot.revocation, job=UNSET))
     cluster = replace(Examples(10_000).state(), cluster_id=snapshot.cluster_id, raised_to=UNSET)
     later = [name for name in CAState.__struct_fields__ if ("CAState", name) not in members_of_level(1)]
 

@@ -14,11 +14,11 @@ from caserver.pki.spiffe import check_service_name
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.freshness import refresh
-from caserver.server.holders.attendance import WITHOUT_TOKEN, reader_of
+from caserver.server.holders.contacts import WITHOUT_TOKEN, reader_of
 
 
 @asynccontextmanager
-async def attending(node: NodeView, call: Call, service: str = "") -> AsyncIterator[None]:
+async def as_connected(node: NodeView, call: Call, service: str = "") -> AsyncIterator[None]:
     """Count the caller of a blocking query as connected during the block. With ``service``, it waits for that cached leaf."""
     given = call.options.flags.get(REPORTER, "")
     reporter = given if ANNOUNCED.fullmatch(given) and not service else ""  # a reader of the cache is no agent

@@ -30,7 +30,7 @@ _Client = tuple[str, str]  # holder and reporter
 _Key = tuple[str, str, str]  # the same with the server
 
 
-class Attendance(Value, frozen=True, array_like=True, gc=False):
+class ContactRecord(Value, frozen=True, array_like=True, gc=False):
     """The latest contact of one process with one server. Times with a fraction are like ``Receipt.at``."""
 
     holder: str  # as in receipts
@@ -51,32 +51,32 @@ class Attendance(Value, frozen=True, array_like=True, gc=False):
 
 
 def reader_of(service: str) -> str:
-    """Return the ``Attendance.reporter`` of the clients that wait for the cached leaf of a service.
+    """Return the ``ContactRecord.reporter`` of the clients that wait for the cached leaf of a service.
 
     It also names all clients that cannot report in stored skips and dismissals, so never change it.
     """
     return f"leaf of {service[:_SERVICE_MAX]}"
 
 
-class AttendanceTable:
+class ContactTable:
     """The records of all servers, numbered together with the receipts."""
 
     def __init__(self, most: int = SIZE_MAX) -> None:
         self._most = most
-        self._known: dict[_Key, tuple[int, Attendance]] = {}  # by number
+        self._known: dict[_Key, tuple[int, ContactRecord]] = {}  # by number
         self.reporters = set[str]()  # of the records
         self._size = 0  # at least that of the records
         self._sweep_above = min(_SWEEP_MIN, most)
 
-    def __iter__(self) -> Iterator[Attendance]:
+    def __iter__(self) -> Iterator[ContactRecord]:
         return (record for _, record in self._known.values())
 
-    def get(self, key: _Key) -> Attendance | None:
+    def get(self, key: _Key) -> ContactRecord | None:
         """Return the record of a contact."""
         known = self._known.get(key)
         return known[1] if known else None
 
-    def add(self, record: Attendance, number: int, *, expired_at: float) -> None:
+    def add(self, record: ContactRecord, number: int, *, expired_at: float) -> None:
         """Enter a record. A process that has left by ``expired_at`` has no valid leaf any more."""
         self._known.pop(record.key, None)
         self._known[record.key] = number, record
@@ -85,7 +85,7 @@ class AttendanceTable:
         if self._size > self._sweep_above:
             self._sweep(expired_at)
 
-    def after(self, number: int, most: int) -> list[tuple[int, Attendance]]:
+    def after(self, number: int, most: int) -> list[tuple[int, ContactRecord]]:
         """Return the next records above a number."""
         later = [*takewhile(lambda numbered: numbered[0] > number, reversed(self._known.values()))]
         return later[::-1][:most]
@@ -94,7 +94,7 @@ class AttendanceTable:
         """Drop expired records. In a full table, a caller that makes up names displaces only its own."""
         running = {record.server: record.process for record in sorted(self, key=lambda record: record.at)}
 
-        def ended_at(record: Attendance) -> float:  # a server that stops does not end its records
+        def ended_at(record: ContactRecord) -> float:  # a server that stops does not end its records
             return record.left_at or (inf if record.process == running[record.server] else record.at)
 
         gone = {record.key for record in self if ended_at(record) <= expired_at}
@@ -109,7 +109,7 @@ class AttendanceTable:
         self._sweep_above = min(self._most, 2 * self._size + _SWEEP_MIN)
 
 
-def _size(record: Attendance) -> int:
+def _size(record: ContactRecord) -> int:
     return 1 + len(record.services)
 
 
@@ -118,11 +118,11 @@ class OwnContacts:
 
     def __init__(
         self,
-        table: AttendanceTable,
+        table: ContactTable,
         *,
         server: str,
         process: str,
-        write: Callable[[Attendance], None],
+        write: Callable[[ContactRecord], None],
         next_time: Callable[[], float],
         clock: Clock,
     ) -> None:
@@ -169,7 +169,7 @@ class OwnContacts:
         self._write(replace(self._record(holder, reporter), services=services, listed_at=at, run=run, at=at))
         self.end(holder, reporter)
 
-    def correct(self, record: Attendance) -> None:
+    def correct(self, record: ContactRecord) -> None:
         """Write a lasting contact again that a record of a former process has replaced, because its clock was ahead."""
         if record.server == self._server and self._queries[record.holder, record.reporter]:
             self.note_call(record.holder, record.reporter)
@@ -200,6 +200,6 @@ class OwnContacts:
         """
         return min(self._clock.monotonic(), self._wakes_at) - self._overslept
 
-    def _record(self, holder: str, reporter: str) -> Attendance:
+    def _record(self, holder: str, reporter: str) -> ContactRecord:
         key = holder, reporter, self._server
-        return self._table.get(key) or Attendance(*key)
+        return self._table.get(key) or ContactRecord(*key)
