@@ -29,10 +29,12 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.replication.key_change import reports
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.expiry import is_idle
+from caserver.server.state.machine.sealing import sealed_values
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.commands import RestoreAbort, RestoreChunk, RestoreCommit
 from caserver.server.state.stored.model import RESTORE_IDLE, CAState, RequestRecord
 from caserver.server.state.stored.results import Applied, Reason, Refused, Result
+from caserver.server.state.stored.sealed import sealed_key_id
 
 _BUSY = (
     "another restore is in progress; wait until it ends and try again "
@@ -67,8 +69,9 @@ class Restoration:
 
     async def _stage(self, write: Write, request: StageRestore, attempt: Attempt) -> RestoreProgress:
         caller = attempt.caller
+        # For each piece, because the journals also keep a piece that the state refuses.
+        require_keys(request.key_ids, attempt.state, self._log.leadership, self._keys)
         if request.number == 0:
-            require_keys(request.key_ids, self._log.leadership, self._keys)
             _log.info("restore started", source=caller.source, request_id=caller.request_id)
         command = RestoreChunk(
             request_id=caller.request_id,
@@ -90,7 +93,7 @@ class Restoration:
     async def _commit(self, write: Write, request: CommitRestore, attempt: Attempt) -> RestoreProgress:
         state, caller = attempt.state, attempt.caller
         if state.restoring is not None and state.restoring.request_id == caller.request_id:
-            require_keys(state.restoring.key_ids, self._log.leadership, self._keys)
+            require_keys(state.restoring.key_ids, state, self._log.leadership, self._keys)
             # Again, because a root may have been distrusted while the pieces arrived.
             # Without the ACLs, which do not matter here and may take a second.
             ours, theirs = (replace(each, acl=ACLState()) for each in (state, state.restoring.state))
@@ -122,9 +125,13 @@ class Restoration:
                 raise InvalidArchive(f"the snapshot cannot be restored, nothing has changed: {detail}")
 
 
-def require_keys(key_ids: tuple[str, ...], leadership: Leadership, own: KeyIDs) -> None:
-    """Raise InvalidArchive if a server lacks a key that the snapshot needs."""
-    held = {name: report.held for name, report in reports(leadership).items() if report is not None}
+def require_keys(key_ids: tuple[str, ...], state: CAState, leadership: Leadership, own: KeyIDs) -> None:
+    """Raise InvalidArchive if a server lacks a key that the snapshot needs, or may have dropped it.
+
+    Such a server could not sign with the restored keys, and would refuse its data directory at its next start.
+    """
+    nodes = reports(leadership)
+    held = {name: report.held for name, report in nodes.items() if report is not None}
     held[leadership.node] = own.key_ids
     for name, keys in sorted(held.items()):
         missing = sorted(set(key_ids) - set(keys))
@@ -133,6 +140,15 @@ def require_keys(key_ids: tuple[str, ...], leadership: Leadership, own: KeyIDs) 
                 f"the snapshot has secrets sealed with key {', '.join(missing)}, which {name} does not have: list that "
                 "cluster_secret after the current one on every server, reload them, and restore again"
             )
+    # A server without a report needs the keys in use anyway, so it blocks only a backup with another key.
+    in_use = {own.key_ids[0], *map(sealed_key_id, sealed_values(state).values())}
+    silent = ", ".join(name for name in nodes if name not in held)
+    if silent and (former := ", ".join(sorted(set(key_ids) - in_use))):
+        raise InvalidArchive(
+            f"the snapshot has secrets sealed with key {former}, and the keys of {silent} are unknown: start {silent} with "
+            "that cluster_secret after the current one, and restore again. If a server is lost for good, remove it with "
+            "`caserver cluster remove`"
+        )
 
 
 def _present_progress(state: CAState, write: Write) -> RestoreProgress:

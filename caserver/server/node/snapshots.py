@@ -98,7 +98,7 @@ class Backups:
     async def plan(self, data: bytes) -> RestoreReport:
         """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
         snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
-        require_keys(snapshot.key_ids, self._log.leadership, self._keys)
+        require_keys(snapshot.key_ids, self._log.state, self._log.leadership, self._keys)
         return await self._workers.run(self._report, self._log.state, snapshot.state)
 
     async def restore(self, caller: Caller, data: bytes, *, allow_unchecked: bool = False) -> tuple[int, RestoreReport]:
