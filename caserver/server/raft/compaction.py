@@ -74,8 +74,8 @@ class Compaction:
         self._secret_erased = False  # from the state, but no snapshot without it has begun
         self.draft: Draft | None = None  # the engine's driver advances and writes it
         self.stored_keys: frozenset[str] = frozenset()  # keys that sealed secrets in the stored snapshot
-        self.erased_at = 0  # index of the latest entry that removed a secret from the state
-        self._left_at: dict[str, int] = {}  # by key: index of the entry after which the state no longer used it
+        self.erased_at = 0  # index of the latest entry that removed a secret from the state, or had a refused one
+        self._left_at: dict[str, int] = {}  # by key: index of the first snapshot that clears it from the disk
 
     @property
     def writing(self) -> bool:
@@ -96,6 +96,12 @@ class Compaction:
         """
         later = {key for key, index in self._left_at.items() if index > snapshot_index}
         return KeyReport(report.held, tuple(sorted(later.union(report.stored)))) if later else report
+
+    def refused(self, index: int, command: bytes) -> None:
+        """Note the keys of a command that left the state unchanged, because every journal has its secrets anyway."""
+        if keys := self._seals.of_command(command):
+            self.erased_at = index
+            self._left_at |= dict.fromkeys(keys, index + 1)  # the last entry of a snapshot stays in the journal
 
     # -- making
 

@@ -377,6 +377,8 @@ class Engine:
         before, result = self._machine.state, None
         if kind == COMMAND:
             result = self._apply_command(index, content)
+            if self._machine.state is before:
+                self.compaction.refused(index, content)
         elif kind != CONTROL:
             raise Corrupt(f"entry {index} is of kind {kind!r}, which no version of caserver writes")
         elif content:

@@ -213,6 +213,40 @@ def test_a_key_that_came_and_went_between_two_reports_counts_until_the_next_snap
     assert having_old() == set()
 
 
+def test_the_key_of_a_refused_command_counts_before_any_server_reports_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The state refuses a piece of a second restore, but the journals keep it."""
+    lab = Lab("ABC")
+    lab.elect("A")
+    for node in lab.nodes.values():
+        keys_of(node).update()
+        node.engine.compaction._seals = Seals(in_command, in_state)
+        monkeypatch.setattr(node.machine, "apply", lambda _: 0)
+    lab.run(2.5)
+    leader = lab["A"].engine
+
+    def having_old() -> set[str]:
+        return {name for name, report in leader.leadership().keys.items() if OLD in report.stored}
+
+    def compact() -> None:
+        for each in lab.nodes.values():
+            each.engine.compaction.compact()
+            each.compact()
+        lab.run(2.5)
+
+    published = leader.leadership_key()
+    commit(lab, lab["A"], f"sealed:{OLD}")
+    assert having_old() == {"A", "B", "C"}
+    assert leader.leadership_key() != published
+    lab.run(0.2)
+    compact()
+    assert OLD.encode() in (lab["B"].disk.read(JOURNAL_FILE) or b"")  # the last entry of a snapshot stays
+    assert having_old() == {"A", "B", "C"}
+    commit(lab, lab["A"], "abort")
+    lab.run(0.2)
+    compact()
+    assert having_old() == set()
+
+
 def test_the_keys_of_a_disconnected_peer_are_forgotten() -> None:
     lab = Lab("ABC")
     lab.elect("A")
