@@ -96,6 +96,9 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
         bool, Meta(description="A program listens at the checked port, but no TLS handshake has ever worked there.")
     ] = False
     secret: SlowestSecret | None = None
+    self_reload: Annotated[
+        bool, Meta(description="The operator says that the program reads its files by itself. That is no check.")
+    ] = False
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -36,6 +36,7 @@ class ServiceReport(TypedDict):
     PortClosed: NotRequired[bool | None]
     OtherProtocol: NotRequired[bool | None]
     Secret: NotRequired[SlowestSecret | None]
+    SelfReload: NotRequired[bool | None]
 
 
 class SlowestSecret(TypedDict):

@@ -106,6 +106,7 @@ class Note(StrEnum):
     OTHER_PROTOCOL = "OtherProtocol"
     SHUTS_DOWN = "ShutsDown"
     NO_LEAF = "NoLeaf"  # the agent has no leaf for the service; ``not_after`` is the end of the report
+    SELF_RELOAD = "SelfReload"  # the operator says that the program reads its files by itself; that is no check
 
 
 class NotedReport(Reported, frozen=True, array_like=True, gc=False):

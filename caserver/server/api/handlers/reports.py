@@ -108,6 +108,7 @@ def _note(report: Report, entry: ServiceReport) -> str:
         Note.PORT_CLOSED: entry.port_closed,
         Note.OTHER_PROTOCOL: entry.other_protocol,
         Note.VERIFIED: entry.verified,
+        Note.SELF_RELOAD: entry.self_reload,
     }
     return next((note for note, holds in facts.items() if holds), "")
 
