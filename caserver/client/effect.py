@@ -37,6 +37,7 @@ class Effect(Struct, frozen=True):
     port_closed: bool = False
     other_protocol: bool = False
     secret: SlowestSecret | None = None
+    self_reload: bool = False
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:

@@ -417,4 +417,5 @@ def _written(service: str, state: _State, now: float) -> ServiceReport:
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
         secret=effect.secret,
+        self_reload=effect.self_reload,
     )

@@ -21,5 +21,5 @@ caserver_hosts:
     shop-1:
       ansible_host: 10.0.0.5
       caserver_services:
-        shop: []
-        pay: []
+        shop: [-self-reload] # its program reads new files by itself, as curl does
+        pay: [-self-reload]

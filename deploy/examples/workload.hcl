@@ -27,8 +27,9 @@ workload "db" { # postgresql
 }
 
 workload "payments" { # go; the program looks for new files by itself
-  user      = "payments"
-  directory = "/run/caserver/payments"
+  user        = "payments"
+  directory   = "/run/caserver/payments"
+  self_reload = true
 }
 
 workload "orders" { # envoy; it takes everything from the socket

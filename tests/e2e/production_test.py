@@ -131,6 +131,7 @@ def federation(reader: Reader) -> None:
     eu.run(f"caserver init {flags} -out=cluster ca1={eu.address}; caserver install cluster/ca1; . cluster/admin.env")
     eu.run(
         "caserver invite -service=billing | caserver install -join-file=- -service=billing -out=/run/caserver/billing"
+        " -self-reload"
     )
     strings, additions = blocks(f"{guide}#exchange-the-strings")
     for step in strings:

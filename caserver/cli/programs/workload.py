@@ -60,6 +60,12 @@ EXEC_FLAGS = (
         kind=Kind.ADDRESS,
     ),
 )
+SELF_RELOAD = Flag(
+    "self-reload",
+    "The program reads new files by itself, as curl does, so it needs no reload. The agent does not check that.",
+    takes=Takes.NOTHING,
+    key="self_reload",
+)
 MACHINE_FLAGS = (
     Flag(
         "jwt-command",
@@ -86,6 +92,7 @@ _SERVICE = (
         kind=Kind.WRITE,
     ),
     *EXEC_FLAGS,
+    SELF_RELOAD,
     Flag(
         "socket",
         "Socket for the SPIFFE Workload API and Envoy's SDS. Only your own user can open it.",
@@ -168,11 +175,13 @@ def _read(parsed: Parsed, environ: Mapping[str, str]) -> Settings:
             "jwt_file": "jwt-file",
         },
     )
-    workload = _paths(parsed, {"directory": "out", "socket": "socket"})
+    workload: dict[str, object] = {**_paths(parsed, {"directory": "out", "socket": "socket"})}
     workload |= {each.key: parsed.text(each.name) for each in EXEC_FLAGS if parsed.text(each.name)}
+    if SELF_RELOAD.name in parsed.given:
+        workload[SELF_RELOAD.key] = parsed.switch(SELF_RELOAD.name)
     service = parsed.text("service")
     if workload and not service:
-        raise UsageError("-out, -socket, -exec, -exec-roots and -check need -service")
+        raise UsageError("-out, -socket, -exec, -exec-roots, -self-reload and -check need -service")
     settings = read_settings(
         parsed.texts("config-file"),
         flags=flags,
@@ -207,7 +216,8 @@ COMMANDS = (
         words="workload",
         description="Run the workload agent, which renews the certificates of this host. Private keys are "
         "made on this host. `caserver help workload` explains the files, the sockets and the configuration.",
-        example="caserver workload -join-file=web.join -state-dir=/var/lib/caserver-workload -service=web -out=/etc/nginx/tls",
+        example="caserver workload -join-file=web.join -state-dir=/var/lib/caserver-workload -service=web -out=/etc/nginx/tls "
+        "-exec='nginx -s reload'",
         flags=(("For one service", _SERVICE), ("Options", _AGENT), ("Servers of the certificate authority", _API)),
         run=_workload,
         keeps_running=lambda parsed: not parsed.switch("once"),

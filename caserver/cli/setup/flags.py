@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from caserver.cli.files.init_texts import FORMER
 from caserver.cli.frame.flags import Flag, Kind, Takes
-from caserver.cli.programs.workload import EXEC_FLAGS, MACHINE_FLAGS
+from caserver.cli.programs.workload import EXEC_FLAGS, MACHINE_FLAGS, SELF_RELOAD
 
 CLUSTER_FLAGS = (
     Flag(
@@ -113,6 +113,7 @@ HOST_FLAGS = (
         placeholder="unit",
         kind=Kind.WORD,
     ),
+    SELF_RELOAD,
     *EXEC_FLAGS,
     *MACHINE_FLAGS,
 )

@@ -35,7 +35,7 @@ from caserver.cli.frame.flags import CommandFailed, Kind, Parsed, UsageError
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import ADMIN_SHELL, HERE, next_command
 from caserver.cli.programs.server_config import load
-from caserver.cli.programs.workload import MACHINE_FLAGS
+from caserver.cli.programs.workload import MACHINE_FLAGS, SELF_RELOAD
 from caserver.cli.setup.flags import (
     HOST_FLAGS,
 )
@@ -285,12 +285,13 @@ def install_server(
     _conclude_server(machine, settings, is_ready=is_ready)
 
 
-def _quoted(text: str) -> str:
-    return hcl_string(text)
+def _literal(value: object) -> str:
+    """Return a text, or a switch that is on, in HCL."""
+    return hcl_string(value) if isinstance(value, str) else "true"
 
 
 def _workload_file(
-    machine: Machine, parsed: Parsed, block: Mapping[str, str], invitation: Invitation | None
+    machine: Machine, parsed: Parsed, block: Mapping[str, object], invitation: Invitation | None
 ) -> tuple[str, Settings]:
     """Return workload.hcl with the block of this service, and the settings for the join; InvalidConfig or CommandFailed."""
     found, service, ca_file = machine.read(WORKLOAD), parsed.text("service"), parsed.text("ca-file")
@@ -303,7 +304,7 @@ def _workload_file(
     further = machine_settings(parsed, invitation, values)
     settings = read_settings(paths, client=ClientSettings(), flags={**flags, **further}, workloads={service: block})
     for key, value in further.items():
-        text = f"{text.rstrip()}\n{key:9} = {_quoted(value) if isinstance(value, str) else 'true'}\n"
+        text = f"{text.rstrip()}\n{key:9} = {_literal(value)}\n"
     if ca_file:
         if values.get("ca_file", CA_FILE) != CA_FILE:
             raise CommandFailed(f"{WORKLOAD} names another ca_file; put the CA there, and leave out -ca-file")
@@ -311,15 +312,15 @@ def _workload_file(
         text = text if "ca_file" in values else f'{text.rstrip()}\nca_file   = "{CA_FILE}"\n'
     known = values.get("workload")
     if not isinstance(known, dict) or service not in known:
-        return f"{text.rstrip()}\n\nworkload {_quoted(service)} {{\n{_lines(block)}}}\n", settings
+        return f"{text.rstrip()}\n\nworkload {hcl_string(service)} {{\n{_lines(block)}}}\n", settings
     return _extended(text, service, known[service], block), settings
 
 
-def _lines(block: Mapping[str, str]) -> str:
-    return "".join(f"  {key:9} = {_quoted(value)}\n" for key, value in block.items())
+def _lines(block: Mapping[str, object]) -> str:
+    return "".join(f"  {key:9} = {_literal(value)}\n" for key, value in block.items())
 
 
-def _extended(text: str, service: str, present: Mapping[str, object], block: Mapping[str, str]) -> str:
+def _extended(text: str, service: str, present: Mapping[str, object], block: Mapping[str, object]) -> str:
     """Return workload.hcl with the settings that the block of a service lacks; CommandFailed if one has another value."""
     remedy = "edit its block and run `systemctl reload caserver-workload`, or delete the block and run install again"
     if differing := [key for key, value in block.items() if present.get(key, value) != value]:
@@ -341,7 +342,8 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     machine.require(*_PRIVATE)
     invitation = _invitation(machine, parsed.text("join-file"))
     string = machine_string(invitation and invitation[0])
-    text, settings = _workload_file(machine, parsed, block, invitation and invitation[0])
+    switches = {SELF_RELOAD.key: True} if parsed.switch(SELF_RELOAD.name) else {}
+    text, settings = _workload_file(machine, parsed, {**block, **switches}, invitation and invitation[0])
     service = service_name(service)  # it may be a SPIFFE ID
     machine.shipped("caserver-workload.service", f"{UNITS}/{machine.unit}.service", user="root")
     for key in sorted(block.keys() & _PLACES):
@@ -357,6 +359,8 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
     machine.apply(restart=True, force=joined)  # unlike a reload, a start waits for the certificates
     if "directory" in block and not machine.dry_run:
         _require_certificate(machine, service, block["directory"])
+    if any(each.service == service and each.lacks_reload for each in settings.workloads):
+        _warn_of_missing_reload(parsed.text("service"), is_installed=not machine.dry_run)
     machine.conclude(
         HostID=joined_host(machine),
         Joined=STATE in machine.outcome.written or joined_host(machine) != former_id,
@@ -369,6 +373,18 @@ def install_workload(machine: Machine, parsed: Parsed) -> None:
 def _shown_settings(text: str) -> str:
     """Return workload.hcl for a dry run, without the values of variables in its commands."""
     return re.sub(r'"((?:\\.|[^"\\\n])*)"', lambda found: f'"{without_values(found[1])}"', text.rstrip())
+
+
+def _warn_of_missing_reload(service: str, *, is_installed: bool) -> None:
+    """A program that keeps its first files goes on accepting revoked clients, and later refuses all others."""
+    verb, command = ("run", f"caserver install -service={service} ") if is_installed else ("add", "")
+    complain(
+        f"Warning: nothing reloads the program of {service}, so it may keep an expired leaf or a revoked root.\n"
+        f"  To reload its unit of systemd after each change, {verb}:\n"
+        f"    {command}-reload=UNIT\n"
+        f"  If the program reads new files by itself, as curl does, {verb}:\n"
+        f"    {command}-self-reload"
+    )
 
 
 def _warn_of_relative_paths(parsed: Parsed) -> None:
@@ -385,7 +401,7 @@ def _refuse_control_characters(parsed: Parsed) -> None:
 
 
 def _workload_block(parsed: Parsed) -> dict[str, str]:
-    """Return the settings of the service for workload.hcl, with absolute paths."""
+    """Return the text settings of the service for workload.hcl, with absolute paths."""
     block = {
         each.key: parsed.text(each.name)
         for each in HOST_FLAGS

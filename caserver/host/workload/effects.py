@@ -184,6 +184,7 @@ class Effects:
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
             is_pending=is_pending,
+            self_reload=workload.self_reload,
         )
 
     def _uses(

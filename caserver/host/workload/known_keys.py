@@ -146,6 +146,12 @@ SERVICE_SETTINGS = (
         otherwise="a random time",
     ),
     Setting(
+        "self_reload",
+        "Says that the program [reads its files by itself](workload.md#programs-that-need-no-reload), as curl does, so it "
+        "needs no `exec`. This is not a check. The flag is `-self-reload`.",
+        default=False,
+    ),
+    Setting(
         "check",
         "The address and port of the running program, such as `127.0.0.1:8443`. The workload agent connects there to "
         "[check that the program has loaded the new files](workload.md#check-the-running-program). The flag is "

@@ -65,6 +65,12 @@ class Workload(Struct, frozen=True):
     spiffe_id: str = ""  # if the settings name the service by it; the service then gets no leaf with another ID
     spread: float = 0.0  # like ``roots_spread``, for ``command``
     offset: float | None = None
+    self_reload: bool = False  # the operator says that its program reads the files by itself; that is no check
+
+    @property
+    def lacks_reload(self) -> bool:
+        """Whether nothing says how its program gets new files. The operator may have forgotten the reload."""
+        return self.directory is not None and not (self.command or self.roots_command or self.check or self.self_reload)
 
     @property
     def own_socket(self) -> UnixSocket | None:
@@ -229,6 +235,7 @@ def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Work
         roots_offset=read_seconds(fields, "exec_roots_offset", high=_SPREAD_MAX),
         bundle_endpoint=read_address(fields, "bundle_endpoint", "0.0.0.0:8443"),
         check=_check_address(fields),
+        self_reload=fields.flag("self_reload"),
     )
     _check_spread(fields, "exec", workload.command, workload.spread, workload.offset)
     _check_spread(fields, "exec_roots", workload.roots_command, workload.roots_spread, workload.roots_offset)
@@ -238,7 +245,7 @@ def _workload(label: str, fields: Fields, warn: _Report, doubt: _Report) -> Work
         )
     if workload.key_mode & 0o007:
         fields.fault("key_mode", "everybody could read the private key", 'use "0600", or "0640" with a group')
-    for key in ("key_mode", "exec", "exec_roots", "pkcs12_password_file"):
+    for key in ("key_mode", "exec", "exec_roots", "self_reload", "pkcs12_password_file"):
         if workload.directory is None and fields.has(key):
             fields.fault(key, "has no meaning without files", "set directory, too")
     return workload

@@ -271,6 +271,40 @@ def test_a_host_joins_once_and_again_with_a_new_string(system, join_flag):
     assert system.events == ["start", "restart"]
 
 
+@pytest.mark.parametrize(
+    ("choice", "added"), [(0, {"exec": "systemctl try-reload-or-restart nginx"}), (1, {"self_reload": True})]
+)
+@pytest.mark.usefixtures("programs_of_examples")
+def test_the_advice_for_files_without_a_reload_ends_the_warning(choice, added, system, join_flag, capsys):
+    system.workload(join_flag(), *WEB)
+    advice = re.findall("caserver install (.*)", capsys.readouterr().err.partition("Warning")[2])[choice]
+
+    for words in (advice.replace("UNIT", "nginx").split(),) * 2 + (WEB,):
+        system.workload(*words)
+        assert "Warning" not in capsys.readouterr().err
+
+    assert read(system.root / WORKLOAD).values["workload"] == {"web": {"directory": "/run/caserver/web", **added}}
+    assert system.events == ["start", "restart"]
+
+
+@pytest.mark.parametrize(
+    ("words", "warns"),
+    [
+        (WEB, True),
+        ((*WEB, "-self-reload=false"), True),
+        ((*WEB, "-self-reload"), False),
+        ((*WEB, "-exec=true"), False),
+        ((*WEB, "-exec-roots=true"), False),
+        ((*WEB, "-check=127.0.0.1:8443"), False),
+        (("-service=web", "-socket=/run/caserver/web.sock"), False),
+    ],
+)
+def test_a_dry_run_warns_only_of_files_that_nothing_loads(words, warns, system, capsys):
+    system.workload("-dry-run", *words)
+
+    assert ("-self-reload" in capsys.readouterr().err) == warns
+
+
 def test_json_says_whether_a_host_joins(system, join_flag, capsys):
     first, second = join_flag(), join_flag()
     runs = [(first, "-dry-run"), (first,), (first, "-dry-run"), (first,), (), (second, "-dry-run"), (second,)]

@@ -41,6 +41,15 @@ async def test_a_revocation_takes_three_runs_and_three_reports(rig, tmp_path):
     assert len(rig.ran) == len(rig.ca.reports) == 1 + 3
 
 
+async def test_self_reload_is_reported_and_counts_as_no_check(rig, tmp_path):
+    said, forgotten = {"directory": str(tmp_path / "web"), "self_reload": True}, {"directory": str(tmp_path / "db")}
+    async with rig.running(web=said, db=forgotten):
+        web, db = [await rig.reported(name, path=rig.ca.tags()) for name in ("web", "db")]
+
+    assert (db.self_reload, db.confirmed, db.unchecked, db.verified) == (False, False, True, False)
+    assert web == replace(db, service="web", expires_at=web.expires_at, self_reload=True)
+
+
 async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_path):
     rig.ca.clock = ManualClock()  # so the report waits for all services, however slow the machine is
     rig.ca.clock.set_wall(time.time() - rig.ca.clock.now().timestamp())

@@ -10,6 +10,7 @@ from caserver.cli.frame.flags import UsageError
 from caserver.cli.programs import workload
 from caserver.commands import FILES_FIRST
 from caserver.common.text.fields import Secret
+from caserver.errors import InvalidConfig
 from caserver.host.workload.settings import Settings, Workload
 
 COMMAND = workload.COMMANDS[0]
@@ -87,3 +88,11 @@ def test_flags_describe_the_command_for_roots() -> None:
     (found,) = read("-service=web", "-out=/run/web", *flags).workloads
 
     assert (found.roots_command, found.roots_spread, found.roots_offset) == (("true", "x"), 180, 0)
+
+
+def test_a_flag_says_that_the_program_reads_its_files_by_itself() -> None:
+    found = [read("-service=web", "-out=/run/web", *flags).workloads[0] for flags in ([], ["-self-reload"])]
+
+    assert [each.self_reload for each in found] == [False, True]
+    with pytest.raises(InvalidConfig, match="self_reload: has no meaning without files"):
+        read("-service=web", "-socket=/run/web.sock", "-self-reload")
