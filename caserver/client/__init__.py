@@ -20,7 +20,7 @@ Begin with ``client`` for single requests, or with ``identity`` for a service.
 * ``waits``: the length of blocking queries, and the return to the first server.
   ``grants``: asks for the names of the next leaves.
   ``bundles``: fetches partners' bundles.
-* ``reports``: when the servers are told what is in effect. ``effect``: the content of such a report.
+* ``reports``: when the servers are told what is in effect. ``effect``: the content of such a report, and its proof.
   ``failed_orders``: which failed orders it names.
 * ``probe``: tests a running program with handshakes. ``post_quantum/``: whether it would accept ML-DSA.
 * ``leaf_files``: recognizes the files of our leaves. ``foreign_files``: the files with the roots of partners.

@@ -1,8 +1,13 @@
-"""The identity that is in effect for a service, in the words of a report."""
+"""The identity that is in effect for a service, and how well that is proven.
+
+Each consumer of an identity yields a ``Use``: the files, a client at a socket, or a pod with a Secret. ``effect_of`` takes the
+oldest identity and the weakest proof among them, and ``service_report`` turns the result into the members of a report.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from enum import IntEnum, auto
 from itertools import islice
 from typing import TypeVar
 
@@ -11,7 +16,7 @@ from msgspec import Struct
 
 from caserver.client.leaf import Leaf, TrustBundle
 from caserver.pki.chain import leads_to
-from caserver.pki.effect_report import PATIENT, ROOTS_MAX, Obstacle, SlowestSecret, tag_of_root
+from caserver.pki.effect_report import PATIENT, ROOTS_MAX, Obstacle, ServiceReport, SlowestSecret, tag_of_root
 
 Chain = tuple[bytes, ...]  # DER, the leaf first
 Roots = frozenset[bytes]  # DER
@@ -22,22 +27,110 @@ _OBSTACLES = tuple(Obstacle)  # the most urgent first
 _Key = TypeVar("_Key")
 
 
+class Strength(IntEnum):
+    """How sure it is that a program has an identity, the weakest first."""
+
+    WRITTEN = auto()  # it is in the files or in the Secret
+    DELIVERED = auto()  # a command has succeeded, or a client has got the message; the program may have loaded nothing
+    VERIFIED = auto()  # the program has shown its roots to a check, has acknowledged them, or reports itself
+
+
+class Doubt(IntEnum):
+    """Why a program may still trust a former root, the gravest reason first."""
+
+    PORT_CLOSED = auto()
+    OTHER_PROTOCOL = auto()  # a program listens, but no handshake has ever worked there
+    UNCHECKED = auto()  # it has files, and no check has ruled out a former root
+    NONE = auto()
+
+
+class Proof(Struct, frozen=True):
+    """The evidence that a program has an identity."""
+
+    strength: Strength
+    doubt: Doubt = Doubt.NONE
+
+    def at_most(self, strength: Strength) -> Proof:
+        """Return this proof with no more than that strength."""
+        return Proof(min(self.strength, strength), self.doubt)
+
+    def at_least(self, other: Proof) -> Proof:
+        """Return what two proofs about the same program show together."""
+        return Proof(max(self.strength, other.strength), max(self.doubt, other.doubt))
+
+    def without_port(self) -> Proof:
+        """Return this proof, but do not blame the checked port."""
+        return Proof(self.strength, max(self.doubt, Doubt.UNCHECKED))
+
+
+ONLY_WRITTEN = Proof(Strength.WRITTEN, Doubt.UNCHECKED)
+
+
+class Use(Struct, frozen=True):
+    """The chains and roots that one consumer may have; None where they are unknown."""
+
+    chains: tuple[Chain | None, ...] = ()
+    bundles: tuple[Roots | None, ...] = ()
+    obstacle: Obstacle | None = None
+    proof: Proof = ONLY_WRITTEN
+
+
 class Effect(Struct, frozen=True):
     """What the programs of one service use; ``ServiceReport`` explains the members."""
 
     roots: Tags = ()
     path: Tags = ()
-    confirmed: bool = False
+    proof: Proof = Proof(Strength.WRITTEN)
     obstacle: Obstacle | None = None
     restart_at: float | None = None  # monotonic; when the obstacle should end by itself
     serves_bundle: bool = False
-    unchecked: bool = False
     is_pending: bool = False  # a newer identity is on its way to them
-    verified: bool = False
-    port_closed: bool = False
-    other_protocol: bool = False
     secret: SlowestSecret | None = None
     self_reload: bool = False
+    is_single_run: bool = False  # the agent ends now, as with ``-once``
+
+
+def effect_of(uses: Sequence[Use], history: History) -> Effect:
+    """Return the oldest identity, the weakest proof and the most urgent obstacle of the consumers of one service.
+
+    Anything better would let a revocation end while a program still accepts the attacker. For example, Envoy has acknowledged
+    the new roots, but the service also has files without a command: the new roots are only written.
+
+    A failure or unknown roots end a verification. For example, a check has verified nginx, and then its reload fails: nginx
+    is no longer verified. If its port is closed, too, the report names only the failed reload, because that needs the repair.
+    """
+    obstacle = first_of(use.obstacle for use in uses)
+    proof = Proof(min(use.proof.strength for use in uses), min(use.proof.doubt for use in uses))
+    chains = [chain for use in uses for chain in use.chains]
+    roots, path = history.oldest(chains, [bundle for use in uses for bundle in use.bundles])
+    if is_failure(obstacle):
+        proof = proof.without_port()
+    if is_failure(obstacle) or not roots:
+        proof = proof.at_most(Strength.DELIVERED)
+    return Effect(roots, path, proof, obstacle)
+
+
+def service_report(service: str, effect: Effect, expires_at: int) -> ServiceReport:
+    """Return an effect as a report, whose released form has five booleans for the proof.
+
+    A single run confirms nothing. For example, a cron job with ``-once`` has reloaded nginx, but will miss the next change.
+    """
+    strength, doubt = effect.proof.strength, effect.proof.doubt
+    return ServiceReport(
+        service=service,
+        expires_at=expires_at,
+        roots=effect.roots,
+        path=effect.path,
+        obstacle=effect.obstacle or "",
+        serves_bundle=effect.serves_bundle,
+        secret=effect.secret,
+        self_reload=effect.self_reload,
+        confirmed=strength >= Strength.DELIVERED and not effect.is_single_run,
+        verified=strength is Strength.VERIFIED,
+        unchecked=doubt is not Doubt.NONE,
+        port_closed=doubt is Doubt.PORT_CLOSED,
+        other_protocol=doubt is Doubt.OTHER_PROTOCOL,
+    )
 
 
 def first_of(obstacles: Iterable[Obstacle | None]) -> Obstacle | None:
@@ -76,7 +169,10 @@ class History:
         self._bundles[roots] = tuple(sorted(tags)) if len(tags) <= ROOTS_MAX else ()
 
     def oldest(self, chains: Collection[Chain | None], bundles: Collection[Roots | None]) -> tuple[Tags, Tags]:
-        """Return roots and path of the oldest of those in use, and forget older ones. An unknown one is the oldest."""
+        """Return roots and path of the oldest of those in use, and forget older ones. An unknown one is the oldest.
+
+        For example, one client has the roots A and B, and another only A: the result names only A, so a rotation waits.
+        """
         self._paths, self._bundles = _kept(self._paths, chains), _kept(self._bundles, bundles)
         return _oldest(self._bundles, bundles), _oldest(self._paths, chains)
 

@@ -25,7 +25,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.client.client import UnexpectedResponse
-from caserver.client.effect import Effect, History, first_of, is_failure
+from caserver.client.effect import Effect, History, Proof, Strength, first_of, is_failure, service_report
 from caserver.client.model.answer import RootsAnswer
 from caserver.client.model.clocks import SKEW, Now
 from caserver.client.model.leaves import is_outdated
@@ -347,7 +347,7 @@ class OwnReporter(Reporter):
                 history = self._histories.setdefault(name, History())
                 history.add(leaf, identities.bundle)
                 effects[name] = Effect(
-                    *history.oldest([history.chain], [history.roots]), confirmed=True, verified=True, obstacle=obstacle
+                    *history.oldest([history.chain], [history.roots]), Proof(Strength.VERIFIED), obstacle
                 )
         return identities.version, effects
 
@@ -401,21 +401,9 @@ def _reported(effect: Effect, supply: _Supply) -> Effect:
 def _written(service: str, state: _State, now: float) -> ServiceReport:
     effect = state.effect
     left = effect.restart_at - now if effect.restart_at is not None and effect.obstacle in PATIENT else 0
-    return ServiceReport(
-        service=service,
-        expires_at=state.expires_at,
-        roots=effect.roots,
-        path=effect.path,
-        confirmed=effect.confirmed,
-        obstacle=effect.obstacle or "",
+    return replace(
+        service_report(service, effect, state.expires_at),
         due_in=min(max(ceil(left), 0), DUE_MAX),
-        serves_bundle=effect.serves_bundle,
-        unchecked=effect.unchecked,
-        verified=effect.verified,
-        port_closed=effect.port_closed,
-        other_protocol=effect.other_protocol,
         trial=state.verdict[0] if state.verdict else None,
         verdict=state.verdict[1] if state.verdict else "",
-        secret=effect.secret,
-        self_reload=effect.self_reload,
     )

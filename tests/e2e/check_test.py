@@ -210,8 +210,7 @@ async def test_a_healthy_nginx_is_never_accused_or_reloaded():
         )
         check.expect(after(host, "web"), is_loading=False)
         await first(check.run(), changed.wait())
-        facts = {"verified": check.is_verified, "other protocol": check.has_other_protocol, "closed": check.is_closed}
-        return check.obstacle or ", ".join(name for name, holds in facts.items() if holds)
+        return check.obstacle or (check.proof.strength if check.shows_roots else check.proof.doubt).name
 
     with Machine([""]) as machine:
         folders = {service: machine.files(service) for service in ("web", "db")}
@@ -224,7 +223,7 @@ async def test_a_healthy_nginx_is_never_accused_or_reloaded():
         await asyncio.to_thread(run_nginx, machine)
         results = await asyncio.gather(*map(first_result, ports))
 
-    assert (results, repeated) == (["verified", "verified", "other protocol", "other protocol", "closed"], [])
+    assert (results, repeated) == (["VERIFIED", "VERIFIED", "OTHER_PROTOCOL", "OTHER_PROTOCOL", "PORT_CLOSED"], [])
 
 
 def with_mldsa_key(given):

@@ -19,7 +19,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
-from enum import Enum, auto
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -30,7 +29,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec import Struct
 
-from caserver.client.effect import Chain, Roots, is_failure
+from caserver.client.effect import ONLY_WRITTEN, Chain, Doubt, Proof, Roots, Strength, is_failure
 from caserver.client.leaf import Leaf
 from caserver.client.probe import Handshake, UnusableIdentity
 from caserver.client.usable import library_problem
@@ -76,13 +75,6 @@ class Prober(Protocol):
         ...
 
 
-class _Unseen(Enum):
-    """Why a program shows nothing, although nothing has failed."""
-
-    PORT_CLOSED = auto()
-    OTHER_PROTOCOL = auto()
-
-
 class _Sight(Struct, frozen=True):
     """The result of one look."""
 
@@ -92,12 +84,25 @@ class _Sight(Struct, frozen=True):
     is_proof: bool = False  # the look would have found a withdrawn root
     needs_proof: bool = True  # the program has had a root that it must have dropped
     failure: Obstacle = Obstacle.CHECK_FAILED  # without a handshake, unless ``unseen`` explains that
-    unseen: _Unseen | None = None
+    unseen: Doubt | None = None  # why the program shows nothing, although nothing has failed
     greets: bool = False  # so ``unseen`` is not caused by a program that only starts
     asked_for: str = ""
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
+
+    @property
+    def proof(self) -> Proof:
+        """How well this look proves that the program has the given roots, unless it shows others.
+
+        For example, nginx names the new root and no longer the withdrawn one: it is verified. If both roots have the same
+        name, nginx may have either, so they are only delivered. A program that asks for no client certificate proves nothing.
+        """
+        if not self.has_roots:
+            return Proof(Strength.WRITTEN, self.unseen or Doubt.UNCHECKED)
+        if self.is_proof:
+            return Proof(Strength.VERIFIED)
+        return Proof(Strength.DELIVERED if self.needs_proof else Strength.VERIFIED, Doubt.UNCHECKED)
 
 
 class Check:
@@ -136,11 +141,8 @@ class Check:
         self._after_greeting = Backoff(_FAILING, _DAILY)  # a new identity does not reset it
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
-        self.shows_roots = False  # otherwise ``roots`` are only those that it has been given
-        self.rules_out_former = False  # it does not name a former root that we know, or has refused a leaf of it
-        self.is_verified = False  # the same, or it shows its roots and has had no others
+        self.proof = ONLY_WRITTEN
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
-        self._unseen: _Unseen | None = None  # with it, ``chain`` and ``roots`` are only those that it has been given
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else former:
             self._remember(each)
@@ -151,14 +153,14 @@ class Check:
         return [*self._former, *filter(None, [self._given])]
 
     @property
-    def is_closed(self) -> bool:
-        """Whether the port refuses connections."""
-        return self._unseen is _Unseen.PORT_CLOSED
+    def shows_roots(self) -> bool:
+        """Whether the program has shown ``roots``. Otherwise they are only those that it has been given."""
+        return self.proof.strength > Strength.WRITTEN
 
     @property
-    def has_other_protocol(self) -> bool:
-        """Whether a program listens, with which no handshake has ever worked at this address."""
-        return self._unseen is _Unseen.OTHER_PROTOCOL
+    def _unseen(self) -> Doubt | None:
+        """Why the program shows nothing. ``chain`` and ``roots`` are then only those that it has been given."""
+        return self.proof.doubt if self.proof.doubt < Doubt.UNCHECKED else None
 
     @property
     def is_inconclusive(self) -> bool:
@@ -234,7 +236,7 @@ class Check:
             if is_loaded:
                 soon.reset()
                 proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
-            elif self.has_other_protocol and seen.unseen is self._unseen:
+            elif seen.unseen is self._unseen is Doubt.OTHER_PROTOCOL:
                 pause = (self._after_greeting if seen.greets else seldom).next()
             else:
                 proven, pause = None, soon.next() if now < alarm_at else _FAILING
@@ -245,12 +247,10 @@ class Check:
         before = self._problem
         if self._unseen:  # no program has shown them
             self.chain = self.roots = None
-        self._unseen = seen.unseen
+        self.proof = seen.proof if is_loaded or seen.unseen else self.proof.without_port()
         self.chain = given.leaf.chain if seen.unseen else seen.chain or self.chain
         if is_loaded or seen.unseen:
-            self.roots, self.shows_roots, self.obstacle = roots, bool(seen.has_roots), None
-            self.rules_out_former = self.shows_roots and seen.is_proof
-            self.is_verified = self.shows_roots and (seen.is_proof or not seen.needs_proof)
+            self.roots, self.obstacle = roots, None
             self._other_cas = "" if self.shows_roots else seen.other_cas
         elif seen.chain:
             is_in_time = self._clock.monotonic() < self._due_at and self.obstacle is not Obstacle.NOT_LOADED
@@ -267,7 +267,7 @@ class Check:
             self._log_change(given, seen)
 
     @property
-    def _problem(self) -> Obstacle | _Unseen | str:
+    def _problem(self) -> Obstacle | Doubt | str:
         return self.obstacle if self.obstacle and is_failure(self.obstacle) else self._unseen or self._other_cas
 
     def _run_again(self, seen: _Sight, *, has_leaf: bool) -> None:
@@ -292,7 +292,7 @@ class Check:
         log = _log.bind(service=self._workload.service, check="{}:{}".format(*self._address))
         if seen.asked_for:
             log = log.bind(asked_for=seen.asked_for)
-        if self.has_other_protocol:
+        if self._unseen is Doubt.OTHER_PROTOCOL:
             log.warning("check cannot speak the protocol of the program", error=seen.error, remedy=_OTHER_PORT)
         elif not seen.chain:
             log.warning("cannot check the program", error=seen.error)
@@ -341,10 +341,10 @@ class Check:
         error = found.handshake.error
         text = str(error or "it shows no certificate")
         if isinstance(error, ConnectionRefusedError):
-            return _Sight(error=text, unseen=_Unseen.PORT_CLOSED)
+            return _Sight(error=text, unseen=Doubt.PORT_CLOSED)
         if found.handshake.is_declined and self._address not in self.worked_at:
             greets = isinstance(error, GreetsFirst)
-            return _Sight(error=text, unseen=_Unseen.OTHER_PROTOCOL, greets=greets, asked_for=found.asked_for)
+            return _Sight(error=text, unseen=Doubt.OTHER_PROTOCOL, greets=greets, asked_for=found.asked_for)
         return _Sight(error=text, asked_for=found.asked_for)
 
     def _look(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:

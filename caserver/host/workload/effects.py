@@ -15,13 +15,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_failure
+from msgspec.structs import replace
+
+from caserver.client.effect import Doubt, Effect, History, Proof, Strength, Use, effect_of, first_of, is_failure
 from caserver.client.leaf import Identities
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Workers
@@ -41,26 +42,42 @@ if TYPE_CHECKING:
 SLOW = 2.0  # seconds from which a running command or an unanswered secret is reported
 _LATE = 12.0  # the same for any other delay; the pause between commands and the grace of ``check`` are shorter
 _AWAITED = 30.0  # seconds for which a slow change is still expected to end soon
+_PARTS: Final = ("leaf", "roots")
 
 
-@dataclass(slots=True)
-class _Uses:
-    """The chains and roots that the consumers of one service have; None where they are unknown."""
-
-    chains: list[Chain | None] = field(default_factory=list)
-    bundles: list[Roots | None] = field(default_factory=list)
-    obstacles: list[Obstacle | None] = field(default_factory=list)
-    confirmed: bool = True
-    unchecked: bool = False
-    port_closed: bool = False
-    other_protocol: bool = False
-
-
-def _is_loading(history: History, uses: _Uses, progress: Progress | None) -> bool:
+def _is_loading(history: History, uses: Sequence[Use], progress: Progress | None) -> bool:
     """Return whether the service has an identity that a command or a consumer has not taken yet."""
     if not history.chain:
         return False
-    return bool(progress) or {*uses.chains} != {history.chain} or {*uses.bundles} != {history.roots}
+    chains, bundles = {each for use in uses for each in use.chains}, {each for use in uses for each in use.bundles}
+    return bool(progress) or chains != {history.chain} or bundles != {history.roots}
+
+
+def _use_of_stream(stream: Stream, service: str) -> Use:
+    """Return the identity of a client at a socket. Only an acknowledgement verifies it.
+
+    For example, Envoy acknowledges each secret that it has loaded. A client of the Workload API may drop the message.
+    """
+    return Use(
+        tuple(stream.chains(service)),
+        tuple(stream.bundles()),
+        Obstacle.SECRET_REJECTED if stream.is_rejected else None,
+        Proof(Strength.VERIFIED if stream.acknowledges else Strength.DELIVERED),
+    )
+
+
+def _with_check(use: Use, check: Check) -> Use:
+    """Add the result of a check, which speaks for the files and for the clients at the socket.
+
+    For example, a helper copies the identity from the socket to nginx: if nginx shows the roots, they are verified.
+    If the port of nginx is closed, they are only written, even after a successful reload.
+    """
+    return Use(
+        (*use.chains, check.chain),
+        (*use.bundles, check.roots),
+        first_of((use.obstacle, check.obstacle)),
+        check.proof if check.is_inconclusive else use.proof.at_least(check.proof),
+    )
 
 
 class Effects:
@@ -104,7 +121,7 @@ class Effects:
     def has_failed(self, service: str) -> bool:
         """Return whether something on this host keeps the newest identity from a service, or its checked port is closed."""
         effect = self._effects.get(service, Effect())
-        return is_failure(effect.obstacle) or effect.port_closed
+        return is_failure(effect.obstacle) or effect.proof.doubt is Doubt.PORT_CLOSED
 
     def verdict(self, service: str, trial: Trial) -> Verdict:
         """Return whether the program of a service would accept the chains of a trial. Another thread calls this."""
@@ -155,14 +172,12 @@ class Effects:
         return self._effects
 
     def _effect(self, workload: Workload, progress: Progress | None, streams: Sequence[Stream], now: float) -> Effect:
-        """Return the oldest identity that any consumer of a service has, and the reason for its delay.
-
-        Reporting a newer identity would let a revocation end while a program still accepts the thief.
-        """
+        """Return the oldest identity that any consumer of a service has, and the reason for its delay."""
         history = self._histories.get(workload.service) or History()
         uses = self._uses(workload, history, progress, streams, now)
+        effect = effect_of(uses, history)
         restart_at = progress.restart_at if progress else None
-        obstacle = first_of(uses.obstacles) or self._planned_restart(restart_at, now)
+        obstacle = effect.obstacle or self._planned_restart(restart_at, now)
         is_pending = False
         if obstacle is None and _is_loading(history, uses, progress):
             since = self._pending.setdefault(workload.service, now)
@@ -171,15 +186,8 @@ class Effects:
             is_pending = not self._has_come(since + _AWAITED, now)
         else:
             self._pending.pop(workload.service, None)
-        roots, path = history.oldest(uses.chains, uses.bundles)
-        return Effect(
-            roots,
-            path,
-            verified=bool(roots) and not is_failure(obstacle) and self._is_verified(workload, streams),
-            confirmed=uses.confirmed,
-            unchecked=uses.unchecked,
-            port_closed=uses.port_closed and not is_failure(obstacle),
-            other_protocol=uses.other_protocol and not is_failure(obstacle),
+        return replace(
+            effect,
             obstacle=obstacle,
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
@@ -189,35 +197,57 @@ class Effects:
 
     def _uses(
         self, workload: Workload, history: History, progress: Progress | None, streams: Sequence[Stream], now: float
-    ) -> _Uses:
-        """Gather the identities and obstacles of all consumers of a service: files, checked program, and streams."""
-        service, uses = workload.service, _Uses([history.chain], [history.roots])
+    ) -> list[Use]:
+        """Return the identity of each consumer of a service: its socket, the clients there, and its files."""
+        service = workload.service
+        uses = [
+            self._use_of_socket(service, history, streams, now),
+            *(_use_of_stream(each, service) for each in streams),
+        ]
         if workload.directory is not None:
-            self._add_files(uses, workload, progress)
-        if workload in self._checks:
-            self._add_check(uses, workload, progress)
-        for stream in streams:
-            uses.chains += stream.chains(service)
-            uses.bundles += stream.bundles()
-            if stream.is_rejected:
-                uses.obstacles.append(Obstacle.SECRET_REJECTED)
-        self._add_expected(uses, service, now)
-        if self._sockets.has_failed(service):
-            uses.obstacles.append(Obstacle.SOCKET_FAILED)
-        return uses
+            uses.append(self._use_of_files(workload, progress))
+        if workload not in self._checks:
+            return uses
+        check, held = self._checks[workload][0], self._delivery.held(workload)
+        given = Given(held.leaf, held.bundle, held.foreign) if held.leaf and held.bundle else None
+        check.expect(given, is_loading=progress is not None)
+        return [_with_check(use, check) for use in uses]
 
-    def _is_verified(self, workload: Workload, streams: Sequence[Stream]) -> bool:
-        """Return whether every program of a service has shown its roots. A check speaks for files and socket helpers.
+    def _use_of_socket(self, service: str, history: History, streams: Sequence[Stream], now: float) -> Use:
+        """Return the newest identity, which the next client gets. It is verified only while clients follow leaf and roots.
 
-        A program that has only been sent its roots may have loaded nothing, and still accept the thief.
+        For example, an Envoy that asks only for its leaf may read outdated roots from a file.
+        After a restart of the agent, the identity of a client is unknown until it returns, or its time is over.
         """
-        check = self._checks[workload][0] if workload in self._checks else None
-        if check is not None and (check.is_verified or check.is_inconclusive):
-            return check.is_verified
-        if workload.directory is not None or not all(stream.acknowledges for stream in streams):
-            return False
-        parts = {part for stream in streams for service, part in stream.uses if service == workload.service}
-        return parts == {"leaf", "roots"}
+        expected = self._sockets.streams.expected()
+        awaited = {part for part in _PARTS if not self._has_come(expected.get((service, part), now), now)}
+        followed = {part for stream in streams for name, part in stream.uses if name == service}
+        return Use(
+            (history.chain, None) if "leaf" in awaited else (history.chain,),
+            (history.roots, None) if "roots" in awaited else (history.roots,),
+            Obstacle.SOCKET_FAILED if self._sockets.has_failed(service) else None,
+            Proof(Strength.VERIFIED if followed.issuperset(_PARTS) else Strength.DELIVERED),
+        )
+
+    def _use_of_files(self, workload: Workload, progress: Progress | None) -> Use:
+        """Return the identity for which the command has last succeeded; without a command, the written one.
+
+        For example, ``exec_roots`` has restarted etcd: its identity is delivered. Its next leaf is only written, unless a
+        check sees it, because no command runs for that leaf. ``self_reload`` proves nothing, so it has no part in this.
+        """
+        written, loaded = self._delivery.written(workload), self._delivery.loaded(workload)
+        has_command = bool(workload.command or workload.roots_command)
+        has_leaf = bool(workload.command) or workload in self._checks or loaded.chain == written.chain
+        obstacles = (
+            Obstacle.WRITE_FAILED if self._delivery.held(workload).error else None,
+            Obstacle.COMMAND_FAILED if progress and progress.has_failed else None,
+        )
+        return Use(
+            (loaded.chain if workload.command else written.chain,),
+            (loaded.roots if has_command else written.roots,),
+            first_of(obstacles),
+            Proof(Strength.DELIVERED if has_command and has_leaf else Strength.WRITTEN, Doubt.UNCHECKED),
+        )
 
     def _planned_restart(self, restart_at: float | None, now: float) -> Obstacle | None:
         """Return the obstacle for a restart that is further away than the usual pause between commands."""
@@ -237,39 +267,6 @@ class Effects:
         if time > now:
             self._look_at = min(self._look_at, time)
         return time <= now
-
-    def _add_expected(self, uses: _Uses, service: str, now: float) -> None:
-        expected = self._sockets.streams.expected()
-        if not self._has_come(expected.get((service, "leaf"), now), now):
-            uses.chains.append(None)
-        if not self._has_come(expected.get((service, "roots"), now), now):
-            uses.bundles.append(None)
-
-    def _add_files(self, uses: _Uses, workload: Workload, progress: Progress | None) -> None:
-        written, loaded = self._delivery.written(workload), self._delivery.loaded(workload)
-        # Without ``exec``, a program reads a new leaf by itself, if at all. Only a restart proves that it has.
-        uses.chains.append(loaded.chain if workload.command else written.chain)
-        has_command = bool(workload.command or workload.roots_command)
-        uses.bundles.append(loaded.roots if has_command else written.roots)
-        check = self._checks[workload][0] if workload in self._checks else None
-        has_leaf = check is not None or bool(workload.command) or (has_command and loaded.chain == written.chain)
-        uses.confirmed = has_leaf and (has_command or (check is not None and check.shows_roots))
-        uses.unchecked = check is None or not check.rules_out_former
-        uses.obstacles.append(Obstacle.WRITE_FAILED if self._delivery.held(workload).error else None)
-        uses.obstacles.append(Obstacle.COMMAND_FAILED if progress and progress.has_failed else None)
-
-    def _add_check(self, uses: _Uses, workload: Workload, progress: Progress | None) -> None:
-        check, held = self._checks[workload][0], self._delivery.held(workload)
-        given = Given(held.leaf, held.bundle, held.foreign) if held.leaf and held.bundle else None
-        check.expect(given, is_loading=progress is not None)
-        uses.chains.append(check.chain)
-        uses.bundles.append(check.roots)
-        uses.obstacles.append(check.obstacle)
-        uses.port_closed = check.is_closed
-        uses.other_protocol = check.has_other_protocol
-        if check.is_inconclusive:
-            uses.confirmed = False
-            uses.unchecked = True
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
         """Run a check for each of these services that wants one. Other settings need another check."""

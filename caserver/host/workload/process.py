@@ -283,7 +283,7 @@ class Agent:
     async def _report_once(self, found: Mapping[str, Effect]) -> None:
         """Tell the servers what was written. Nobody follows the next change, so it does not count as confirmed."""
         effects = {
-            name: replace(each, confirmed=False, obstacle=each.obstacle if is_failure(each.obstacle) else None)
+            name: replace(each, is_single_run=True, obstacle=each.obstacle if is_failure(each.obstacle) else None)
             for name, each in found.items()
         }
         self._reporter.update(self.identities.version, effects)

@@ -23,7 +23,7 @@ from caserver.host.workload.attestation import ServedSocket, Source, of_everyone
 from caserver.host.workload.delivery import CHECK
 from caserver.host.workload.files import opened
 from caserver.host.workload.settings import Settings
-from caserver.host.workload.streams import Streams, Use
+from caserver.host.workload.streams import Streams, Subscription
 
 if TYPE_CHECKING:
     from caserver.host.workload.grpc_server import Server
@@ -56,7 +56,7 @@ class Sockets:
         self._servers: dict[_Key, Server] = {}
         self._inodes: dict[_Key, Inode | None] = {}
         self._errors: dict[_Key, str] = {}
-        self._noted: dict[_Key, set[Use]] = {}
+        self._noted: dict[_Key, set[Subscription]] = {}
         self._configured = asyncio.Event()
 
     def has_failed(self, service: str) -> bool:
@@ -101,7 +101,7 @@ class Sockets:
             if (own := each.own_socket) is not None:
                 yield (own, each.service), ServedSocket(own, of_everyone(each.service), self.streams)
 
-    def _own(self, key: _Key, uses: set[Use]) -> set[Use]:
+    def _own(self, key: _Key, uses: set[Subscription]) -> set[Subscription]:
         return {each for each in uses if (each[0] == key[1] if key[1] else each[0] in self.owners)}
 
     async def _note(self, key: _Key) -> None:
@@ -148,14 +148,14 @@ def _note_of(socket: Path) -> Path:
     return socket.with_name(f".{socket.name}.clients")
 
 
-def _read_note(socket: Path) -> set[Use]:
+def _read_note(socket: Path) -> set[Subscription]:
     try:
-        return msgspec.json.decode(read_regular(_note_of(socket), own=True), type=set[Use])
+        return msgspec.json.decode(read_regular(_note_of(socket), own=True), type=set[Subscription])
     except (OSError, ValueError):
         return set()
 
 
-def _write_note(socket: Path, uses: set[Use]) -> None:
+def _write_note(socket: Path, uses: set[Subscription]) -> None:
     with opened(socket.parent) as directory:  # a service may have replaced its directory by a link
         note = Path(f"/proc/self/fd/{directory}", _note_of(socket).name)
         make_room(note, lambda data: data.startswith(b'[["'))

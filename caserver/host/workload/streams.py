@@ -14,7 +14,7 @@ from caserver.common.environment import Clock, SystemClock
 
 RETURNS_WITHIN = 35.0  # seconds; Envoy and go-spiffe look for a restarted agent after up to 30
 
-Use = tuple[str, Literal["leaf", "roots"]]  # a service, and the part of its identity that a client follows
+Subscription = tuple[str, Literal["leaf", "roots"]]  # a service, and the part of its identity that a client follows
 
 
 class Message(Struct, frozen=True):
@@ -42,9 +42,9 @@ class Stream:
         return leaves if leaves and self._sent.bundle is None else self._services
 
     @property
-    def uses(self) -> set[Use]:
+    def uses(self) -> set[Subscription]:
         """The parts of identities that it carries."""
-        leaves: set[Use] = {(each.service, "leaf") for each in self._sent.leaves}
+        leaves: set[Subscription] = {(each.service, "leaf") for each in self._sent.leaves}
         return leaves.union((each, "roots") for each in self._services if self._sent.bundle is not None)
 
     def chains(self, service: str) -> list[Chain | None]:
@@ -86,25 +86,25 @@ class Streams:
         self._on_change = on_change
         self.clock = clock or SystemClock()
         self._open: dict[Stream, None] = {}
-        self._expected: dict[Use, float] = {}  # monotonic; until when
+        self._expected: dict[Subscription, float] = {}  # monotonic; until when
 
-    def expect(self, uses: Collection[Use]) -> None:
+    def expect(self, uses: Collection[Subscription]) -> None:
         """Count the clients of an earlier agent until they are back. They go on with its identities meanwhile."""
         self._expected |= dict.fromkeys(uses, self.clock.monotonic() + RETURNS_WITHIN)
         self._on_change()
 
-    def expected(self) -> dict[Use, float]:
+    def expected(self) -> dict[Subscription, float]:
         """Return the uses whose clients have not returned yet, each with the end of the wait."""
         if self._expected:
             now, present = self.clock.monotonic(), self._present()
             self._expected = {each: end for each, end in self._expected.items() if end > now and each not in present}
         return self._expected
 
-    def uses(self) -> set[Use]:
+    def uses(self) -> set[Subscription]:
         """Return the uses of present and expected clients."""
         return self._present().union(self.expected())
 
-    def _present(self) -> set[Use]:
+    def _present(self) -> set[Subscription]:
         return {use for each in self._open for use in each.uses}
 
     @contextmanager

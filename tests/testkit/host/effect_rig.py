@@ -9,6 +9,7 @@ from math import inf
 
 from cryptography import x509
 
+from caserver.client.effect import service_report
 from caserver.client.probe import Handshake
 from caserver.common.environment import InlineWorkers
 from caserver.host.workload.attestation import Caller, of_everyone
@@ -91,7 +92,11 @@ class Rig:
         await settle()
         await self.clock.advance(seconds)
         roots, path = ([self.names[tag] for tag in each] for each in (self.effect.roots, self.effect.path))
-        return "".join(sorted(roots)), "".join(path), self.effect.confirmed, self.effect.obstacle
+        return "".join(sorted(roots)), "".join(path), self.report.confirmed, self.effect.obstacle
+
+    @property
+    def report(self):
+        return service_report("web", self.effect, 0)
 
     def rotate(self):
         self.host.add_root()

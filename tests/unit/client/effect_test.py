@@ -2,11 +2,12 @@ from __future__ import annotations
 
 from ssl import PEM_cert_to_DER_cert as der
 
+import pytest
 from msgspec.structs import replace
 
-from caserver.client.effect import History
+from caserver.client.effect import ONLY_WRITTEN, Doubt, History, Proof, Strength, Use, effect_of, service_report
 from caserver.client.leaf import TrustBundle
-from caserver.pki.effect_report import tag_of_root
+from caserver.pki.effect_report import Obstacle, tag_of_root
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.identities import Host
 
@@ -67,3 +68,31 @@ def test_roots_that_return_are_the_newest():
     _, second = add(history, [LEAF], NEW, OLD)
     add(history, [LEAF], NEW)
     assert history.oldest([chain], [first, second])[0] == tuple(sorted(tags(OLD, NEW)))
+
+
+VERIFIED, CLOSED = Proof(Strength.VERIFIED), Proof(Strength.WRITTEN, Doubt.PORT_CLOSED)
+
+
+@pytest.mark.parametrize(
+    ("other", "sent"),
+    [
+        (Use(proof=VERIFIED), {"confirmed", "verified"}),
+        (Use(proof=Proof(Strength.VERIFIED, Doubt.UNCHECKED)), {"confirmed", "verified", "unchecked"}),
+        (Use(proof=Proof(Strength.DELIVERED)), {"confirmed"}),
+        (Use(proof=ONLY_WRITTEN), {"unchecked"}),
+        (Use(proof=CLOSED), {"unchecked", "port_closed"}),
+        (Use(proof=Proof(Strength.WRITTEN, Doubt.OTHER_PROTOCOL)), {"unchecked", "other_protocol"}),
+        (Use(proof=CLOSED, obstacle=Obstacle.COMMAND_FAILED), {"unchecked"}),
+        (Use(proof=VERIFIED, obstacle=Obstacle.COMMAND_FAILED), {"confirmed"}),
+        (Use(proof=VERIFIED, bundles=(None,)), {"confirmed"}),
+    ],
+)
+def test_the_weakest_consumer_decides_the_released_booleans(other, sent):
+    history, identities = History(), Host("web").identities
+    history.add(identities.leaves["web"], identities.bundle)
+    verified = Use((history.chain,), (history.roots,), proof=VERIFIED)
+
+    report = service_report("web", effect_of([verified, other], history), 0)
+
+    names = "confirmed", "verified", "unchecked", "port_closed", "other_protocol"
+    assert {name for name in names if getattr(report, name)} == sent

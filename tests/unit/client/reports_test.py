@@ -12,7 +12,7 @@ from datetime import timedelta
 import pytest
 
 from caserver.client import Identity
-from caserver.client.effect import Effect
+from caserver.client.effect import Effect, Proof, Strength
 from caserver.client.failed_orders import BUSY_FOR
 from caserver.client.feed import Feed
 from caserver.client.login import AuthMethodLogin, Login
@@ -217,7 +217,7 @@ def test_a_state_that_returns_is_sent_again_after_a_failed_report(ca):
         reporter.update(99, {"web": Effect(obstacle=Obstacle.WRITE_FAILED)})
         ca.reported(obstacle=Obstacle.WRITE_FAILED)
         ca.refusals[REPORT] = Refusal(504, "a proxy has lost the answer")
-        reporter.update(99, {"web": Effect(confirmed=True)})
+        reporter.update(99, {"web": Effect(proof=Proof(Strength.DELIVERED))})
         ca.await_request(REPORT, 2)
         reporter.update(99, {"web": Effect(obstacle=Obstacle.WRITE_FAILED)})
         ca.await_request(REPORT, 3)  # long before it would repeat an obstacle
@@ -351,7 +351,7 @@ def test_a_server_whose_first_report_was_a_change_still_gets_the_list(ca):
         ca.reported()
         ca.await_request("index=")
         ca.headers[HEADER] = "2"
-        reporter.update(99, {"web": Effect(confirmed=True)})
+        reporter.update(99, {"web": Effect(proof=Proof(Strength.DELIVERED))})
         ca.reported(confirmed=True)
         wait_for("the list", lambda: ca.wake() or ca.reports[-1].configured)
 

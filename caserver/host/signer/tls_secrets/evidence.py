@@ -12,10 +12,21 @@ from collections.abc import Callable, Iterator, Sequence
 from math import inf
 
 import structlog
-from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.client.effect import Chain, Effect, History, Roots, first_of, is_failure
+from caserver.client.effect import (
+    ONLY_WRITTEN,
+    Chain,
+    Doubt,
+    Effect,
+    History,
+    Proof,
+    Roots,
+    Strength,
+    Use,
+    effect_of,
+    is_failure,
+)
 from caserver.common.environment import Workers
 from caserver.host.signer.part import Dependencies, Part
 from caserver.host.signer.tls_secrets.consumers import Consumer
@@ -33,19 +44,12 @@ _ARRIVAL = 5.0  # seconds after a write from which a new pod starts with that ve
 _Key = tuple[str, tuple[str, int]]  # UID and address; a later pod may get the same address
 
 
-class Use(Struct, frozen=True):
-    """What one consumer has, or what the Secret itself has. None is unknown."""
+class SecretUse(Use, frozen=True, kw_only=True):
+    """The identity of one pod, or a problem of the Secret itself."""
 
     place: SlowestSecret
-    chains: tuple[Chain | None, ...] = ()
-    bundles: tuple[Roots | None, ...] = ()
-    obstacle: Obstacle | None = None
     due_at: float | None = None  # monotonic; of ``Obstacle.LOADING``
     is_pending: bool = False  # a result will come in a moment
-    confirmed: bool = False
-    verified: bool = False
-    rules_out_former: bool = False
-    port_closed: bool = False
 
 
 class Checks:
@@ -83,17 +87,17 @@ class Checks:
                 self._running[key] = self._start(consumer, key[1])
             self._running[key][0].expect(latest.given, is_loading=False, due_at=latest.due_at)
 
-    def uses(self, *, is_unreadable: bool, has_unknown_pods: bool) -> Iterator[Use]:
+    def uses(self, *, is_unreadable: bool, has_unknown_pods: bool) -> Iterator[SecretUse]:
         """Yield the state of each consumer, and any problem of the Secret itself."""
         writer = self.writer
         place = SlowestSecret(writer.block.title)
         is_late = self._clock.monotonic() >= writer.differs_since + STALE_AFTER
         if is_unreadable or writer.is_contested or (is_late and writer.part.problem):
-            yield Use(place, (None,), (None,), Obstacle.WRITE_FAILED)
+            yield _unknown(place, Obstacle.WRITE_FAILED)
         elif writer.differs_since < inf:
-            yield Use(place, obstacle=Obstacle.LOADING if is_late else None, is_pending=not is_late)
+            yield SecretUse(place=place, obstacle=Obstacle.LOADING if is_late else None, is_pending=not is_late)
         if has_unknown_pods:
-            yield Use(place, (None,), (None,), Obstacle.CHECK_FAILED)
+            yield _unknown(place, Obstacle.CHECK_FAILED)
         yield from map(self._use, self._consumers)
 
     def verdicts(self, trial: Trial) -> Iterator[Verdict]:
@@ -121,21 +125,26 @@ class Checks:
         running = consumer.address and self._running.get((consumer.uid, consumer.address))
         return running[0] if running else None
 
-    def _use(self, consumer: Consumer) -> Use:
+    def _use(self, consumer: Consumer) -> SecretUse:
+        """Return the identity of a pod. Time alone never verifies it.
+
+        For example, a pod without ``check`` counts with the new roots after ``secret_delay``, but they are only written.
+        A pod that has copied the Secret at its start, before the roots changed, has unknown roots until it is replaced.
+        """
         place = SlowestSecret(self.writer.block.title, consumer.pod or None, consumer.workload or None)
         if (latest := self.writer.latest) is None:
-            return Use(place, (None,), (None,))
+            return _unknown(place)
         if consumer.copied_at + _PRECISION < latest.roots_at:  # a renewal does not count: it may have only the roots
-            return Use(place, (None,), (None,), Obstacle.NOT_LOADED)
+            return _unknown(place, Obstacle.NOT_LOADED)
         is_new = consumer.created_at >= latest.written_at + _ARRIVAL
         chain, roots = _content(latest.given if is_new else self.writer.due_version())
         check = self._check_of(consumer)
         if check is None or (is_new and check.is_first_look_due):
-            use = Use(place, (chain,), (roots,), port_closed=consumer.lacks_port)
-        elif check.has_other_protocol:  # no excuse, because an earlier signer may have had a handshake
-            use = Use(place, (None,), (None,), Obstacle.CHECK_FAILED)
-        elif check.is_closed:  # that is usual while a pod starts or ends
-            use = Use(place, (chain,), (roots,), port_closed=consumer.is_ready)
+            use = _written(place, chain, roots, is_closed=consumer.lacks_port)
+        elif check.proof.doubt is Doubt.OTHER_PROTOCOL:  # a failure: an earlier signer may have had a handshake
+            use = _unknown(place, Obstacle.CHECK_FAILED)
+        elif check.proof.doubt is Doubt.PORT_CLOSED:  # that is usual while a pod starts or ends
+            use = _written(place, chain, roots, is_closed=consumer.is_ready)
         else:
             use = _seen(place, check, roots)
         wanted_chain, wanted_roots = _content(latest.given)
@@ -152,39 +161,43 @@ def _content(given: Given | None) -> tuple[Chain | None, Roots | None]:
     return (given.leaf.chain, frozenset(given.bundle.roots)) if given else (None, None)
 
 
-def _seen(place: SlowestSecret, check: Check, due_roots: Roots | None) -> Use:
-    return Use(
-        place,
-        chains=(check.chain,),
-        bundles=(check.roots,) if check.shows_roots else (check.roots, due_roots),
-        obstacle=check.obstacle,
-        is_pending=check.is_first_look_due,
-        confirmed=check.shows_roots,
-        verified=check.is_verified,
-        rules_out_former=check.rules_out_former,
+def _unknown(place: SlowestSecret, obstacle: Obstacle | None = None) -> SecretUse:
+    return SecretUse((None,), (None,), obstacle, place=place)
+
+
+def _written(place: SlowestSecret, chain: Chain | None, roots: Roots | None, *, is_closed: bool) -> SecretUse:
+    proof = Proof(Strength.WRITTEN, Doubt.PORT_CLOSED) if is_closed else ONLY_WRITTEN
+    return SecretUse((chain,), (roots,), proof=proof, place=place)
+
+
+def _seen(place: SlowestSecret, check: Check, due_roots: Roots | None) -> SecretUse:
+    bundles = (check.roots,) if check.shows_roots else (check.roots, due_roots)
+    return SecretUse(
+        (check.chain,), bundles, check.obstacle, check.proof, place=place, is_pending=check.is_first_look_due
     )
 
 
-def effect_of(uses: Sequence[Use], history: History) -> Effect:
-    """Return the report on a service. A newer identity than that of the slowest pod would end a revocation too early."""
-    obstacle = first_of(use.obstacle for use in uses)
-    has_failed = is_failure(obstacle)
-    is_pending = not has_failed and any(use.is_pending for use in uses)
-    chains = [chain for use in uses for chain in use.chains]
-    roots, path = history.oldest(chains, [bundle for use in uses for bundle in use.bundles])
-    slowest = max(
-        uses, key=lambda use: (use.obstacle == obstacle, use.place.is_abandoned, use.port_closed, not use.verified)
-    )
-    is_verified = all(use.verified for use in uses) and not obstacle
-    return Effect(
-        roots,
-        path,
-        confirmed=all(use.confirmed for use in uses),
-        obstacle=None if is_pending else obstacle,
+def effect_of_secrets(uses: Sequence[SecretUse], history: History) -> Effect:
+    """Return the report on a service, and name the pod or Secret that decides it.
+
+    For example, a check has verified two pods, and the kubelet has yet to update a third one: the report has the old roots,
+    is not verified, and names the third pod. A newer identity would end a revocation too early.
+    """
+    effect = effect_of(uses, history)
+    is_pending = not is_failure(effect.obstacle) and any(use.is_pending for use in uses)
+    slowest = max(uses, key=lambda use: (use.obstacle == effect.obstacle, *_urgency(use)))
+    # The report names only one pod, so it must not blame that pod for the port of another.
+    proof = effect.proof if slowest.proof.doubt is Doubt.PORT_CLOSED else effect.proof.without_port()
+    needs_pod = effect.obstacle or slowest.proof.strength < Strength.VERIFIED
+    return replace(
+        effect,
+        proof=proof.at_most(Strength.DELIVERED) if effect.obstacle else proof,
+        obstacle=None if is_pending else effect.obstacle,
         restart_at=max((use.due_at for use in uses if use.due_at is not None), default=None),
-        unchecked=not all(use.rules_out_former for use in uses),
         is_pending=is_pending,
-        verified=is_verified and bool(roots),
-        port_closed=slowest.port_closed and not has_failed,
-        secret=SlowestSecret(slowest.place.name) if is_verified else slowest.place,
+        secret=slowest.place if needs_pod else SlowestSecret(slowest.place.name),
     )
+
+
+def _urgency(use: SecretUse) -> tuple[bool, ...]:
+    return use.place.is_abandoned, use.proof.doubt is Doubt.PORT_CLOSED, use.proof.strength < Strength.VERIFIED

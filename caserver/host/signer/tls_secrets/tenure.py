@@ -30,7 +30,7 @@ from caserver.host.signer.part import Dependencies, signer_servers
 from caserver.host.signer.secret_blocks import SecretBlock, ServicePort
 from caserver.host.signer.tls_secrets.consumers import Namespace, consumers_of
 from caserver.host.signer.tls_secrets.content import LABEL, mark_of
-from caserver.host.signer.tls_secrets.evidence import Checks, Use, effect_of
+from caserver.host.signer.tls_secrets.evidence import Checks, SecretUse, effect_of_secrets
 from caserver.host.signer.tls_secrets.lease import Lease
 from caserver.host.signer.tls_secrets.looks import workers_for_checks
 from caserver.host.signer.tls_secrets.mirror import Mirror, Resource
@@ -233,13 +233,13 @@ class Tenure:
             siblings = self._of_service[service]
             uses = [use for checks in siblings for use in self._uses(checks)]
             abandoned = (title for title, its in self._abandoned.items() if its == service)
-            uses += [Use(SlowestSecret(title, is_abandoned=True)) for title in abandoned]
-            self._effects[service] = effect_of(uses, self._histories[service])
+            uses += [SecretUse(place=SlowestSecret(title, is_abandoned=True)) for title in abandoned]
+            self._effects[service] = effect_of_secrets(uses, self._histories[service])
             is_unwritten = any(checks.writer.differs_since < inf for checks in siblings)
             due_at = min(checks.writer.next_due_at() for checks in siblings)
             self._look_at[service] = now + _TICK if is_unwritten else due_at
 
-    def _uses(self, checks: Checks) -> Iterator[Use]:
+    def _uses(self, checks: Checks) -> Iterator[SecretUse]:
         block = checks.writer.block
         checks.follow(consumers_of(block, self._namespaces))
         has_unknown_pods = any(self._namespaces[name].is_stale for name in block.pod_namespaces)

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from structlog.testing import capture_logs
 
+from caserver.client.effect import Doubt
 from caserver.client.probe import Handshake
 from caserver.common.net.tls_errors import GreetsFirst
 from caserver.common.text.fields import Secret
@@ -59,7 +60,7 @@ async def test_the_leaf_is_found_under_any_of_its_names_and_that_name_is_kept(ri
     async with rig.agent(command=RELOAD, check=CHECK):
         asked.clear()
         assert await rig.after(60) == ("A", "A", True, None)
-    assert ({*asked}, len(rig.ran), rig.effect.verified) == ({name}, 1, True)
+    assert ({*asked}, len(rig.ran), rig.report.verified) == ({name}, 1, True)
 
 
 async def test_an_outdated_leaf_is_not_excused_by_the_present_one_under_another_name(rig):
@@ -102,7 +103,7 @@ async def test_one_timeout_does_not_hide_the_site_with_client_certificates(rig):
     rig.shake = shake
     async with rig.agent(command=RELOAD, check=CHECK):
         await rig.after(60)
-        assert rig.effect.verified
+        assert rig.report.verified
 
 
 async def test_another_certificate_under_all_names_is_a_failure_that_lists_them(rig):
@@ -145,11 +146,11 @@ async def test_another_protocol_is_unverified_and_causes_no_reload(rig, error):
     async with rig.agent(command=RELOAD, check=CHECK):
         assert await rig.after(1, rig.rotate) == ("AB", "BA", False, None)
         assert await rig.after(60) == ("AB", "BA", False, None)
-        assert (rig.effect.other_protocol, rig.effect.unchecked, len(rig.ran)) == (True, True, 2)
-        assert (rig.effect.verified, rig.effect.port_closed, rig.effects.has_failed("web")) == (False, False, False)
+        assert (rig.report.other_protocol, rig.report.unchecked, len(rig.ran)) == (True, True, 2)
+        assert (rig.report.verified, rig.report.port_closed, rig.effects.has_failed("web")) == (False, False, False)
         rig.is_down = False
         assert await rig.after(60) == ("AB", "BA", True, None)
-        assert (rig.effect.other_protocol, rig.effect.verified) == (False, True)
+        assert (rig.report.other_protocol, rig.report.verified) == (False, True)
 
 
 @pytest.mark.slow
@@ -172,7 +173,7 @@ async def test_a_program_that_starts_late_is_soon_verified_also_behind_a_tcp_pro
         await rig.after(900)
         rig.is_down = False
         await rig.after(seconds)
-        assert rig.effect.verified
+        assert rig.report.verified
 
 
 async def test_another_protocol_does_not_delay_the_report_of_a_timeout(rig):
@@ -187,7 +188,7 @@ async def test_a_failed_command_blocks_although_the_protocol_is_another(rig):
     async with rig.agent(command=RELOAD, check=CHECK):
         rig.fails = True
         assert await rig.after(20, rig.rotate) == ("A", "A", False, Obstacle.COMMAND_FAILED)
-        assert not rig.effect.other_protocol
+        assert not rig.report.other_protocol
 
 
 @pytest.mark.parametrize("error", [TimeoutError(), socket.gaierror(), OSError(errno.EHOSTUNREACH, "no route")])
@@ -225,7 +226,7 @@ async def test_the_file_has_the_form_of_release_0_4_0_which_knows_no_handshakes(
     file.write_bytes(msgspec.json.encode(released, enc_hook=Secret.reveal))
     serve_only(rig, [], Handshake(error=GreetsFirst()))
     async with rig.agent(command=RELOAD, check=CHECK):
-        assert (rig.effect.obstacle, rig.effect.other_protocol) == (None, True)
+        assert (rig.effect.obstacle, rig.report.other_protocol) == (None, True)
 
 
 async def test_a_single_run_reports_another_protocol(rig):
@@ -236,7 +237,7 @@ async def test_a_single_run_reports_another_protocol(rig):
         await settle()
         await rig.clock.advance(GRACE + 2)
         effect = (await looking)["web"]
-    assert (effect.obstacle, effect.other_protocol) == (None, True)
+    assert (effect.obstacle, effect.proof.doubt) == (None, Doubt.OTHER_PROTOCOL)
 
 
 def ask_for_another_ca(rig):
@@ -252,9 +253,9 @@ async def test_a_program_that_asks_only_for_other_cas_is_logged_once_and_never_c
     with capture_logs() as logs:
         async with rig.agent(command=RELOAD, check=CHECK):
             ask_for_another_ca(rig)
-            assert (await rig.after(40), rig.effect.verified) == (("A", "A", False, None), False)
+            assert (await rig.after(40), rig.report.verified) == (("A", "A", False, None), False)
             assert (await rig.after(70, rig.rotate), len(rig.ran)) == (("AB", "BA", False, None), 2)
             del rig.shake
-            assert (await rig.after(40), rig.effect.verified) == (("AB", "BA", True, None), True)
+            assert (await rig.after(40), rig.report.verified) == (("AB", "BA", True, None), True)
     (line,) = [line for line in logs if line["log_level"] == "warning"]
     assert ("CN=HTTPS CA" in line["client_cas"], "roots.pem" in line["remedy"]) == (True, True)

@@ -204,7 +204,7 @@ async def test_a_single_run_finds_a_program_that_loads_nothing_but_needs_no_runn
         rig.effect = (await looking)["web"]
         roots, path, _, obstacle = await rig.after(0)
     assert (roots, path, obstacle) == expected
-    assert rig.effect.port_closed == (trouble == "is_down")
+    assert rig.report.port_closed == (trouble == "is_down")
 
 
 async def test_a_single_run_also_checks_a_program_that_has_only_exec_roots(rig):
@@ -265,12 +265,12 @@ async def test_a_closed_port_is_no_obstacle_and_a_program_that_starts_is_checked
         for change in (rig.host.shorten, rig.host.renew, rig.host.shorten, rig.host.withdraw):
             await rig.after(GRACE - 2, change)
         assert await rig.after(0) == ("B", "B", False, None)
-        assert (rig.effect.port_closed, rig.effect.unchecked, rig.effect.verified) == (True, True, False)
+        assert (rig.report.port_closed, rig.report.unchecked, rig.report.verified) == (True, True, False)
         assert rig.effects.has_failed("web")
         rig.is_down = False
         start(rig)
         assert await rig.after(3) == expected
-        assert (rig.effect.port_closed, rig.effect.verified) == (False, start is Rig.load)
+        assert (rig.report.port_closed, rig.report.verified) == (False, start is Rig.load)
 
 
 async def test_a_failed_command_blocks_although_the_port_is_closed(rig):
@@ -278,7 +278,7 @@ async def test_a_failed_command_blocks_although_the_port_is_closed(rig):
     async with rig.agent(command=RELOAD, check=CHECK):
         rig.fails = True
         assert await rig.after(60, rig.rotate) == ("A", "A", False, Obstacle.COMMAND_FAILED)
-        assert not rig.effect.port_closed
+        assert not rig.report.port_closed
 
 
 class Verifier:
@@ -308,7 +308,7 @@ async def test_a_program_that_ends_during_a_look_has_refused_nothing(rig):
         assert await rig.after(20, rig.host.withdraw) == ("AB", "B", True, Obstacle.NOT_LOADED)
         program.dies = True
         assert await rig.after(30) == ("B", "B", False, None)
-        assert (rig.effect.port_closed, rig.effect.verified) == (True, False)
+        assert (rig.report.port_closed, rig.report.verified) == (True, False)
 
 
 async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig):
@@ -368,7 +368,7 @@ async def test_files_without_a_check_are_unchecked(rig, settings, expected):
     async with rig.agent(**settings):
         await rig.after(10, rig.rotate, rig.host.shorten)
         await rig.after(20, rig.host.withdraw)
-        assert (rig.effect.unchecked, rig.effect.verified) == (expected, "check" in settings)
+        assert (rig.report.unchecked, rig.report.verified) == (expected, "check" in settings)
 
 
 @pytest.mark.parametrize(
@@ -384,12 +384,12 @@ async def test_envoy_verifies_a_service_that_has_no_weaker_consumer(rig, secrets
     async with rig.agent(**settings):
         streams = [Envoy(rig, name) for name in secrets]
         await rig.after(0)
-        assert not rig.effect.verified
+        assert not rig.report.verified
         await rig.after(0, *(stream.ack for stream in streams))
-        assert rig.effect.verified == expected
+        assert rig.report.verified == expected
         helper = asyncio.create_task(socket_helper(rig))
         await rig.after(0)
-        assert not rig.effect.verified
+        assert not rig.report.verified
         await rig.after(0, helper.cancel, *(stream.close for stream in streams))
 
 
@@ -400,7 +400,7 @@ async def test_envoy_does_not_verify_a_program_that_its_check_cannot_see(rig, er
         streams = [Envoy(rig, name) for name in ("default", "ROOTCA")]
         await rig.after(0)
         assert await rig.after(0, *(stream.ack for stream in streams)) == ("A", "A", False, None)
-        assert not rig.effect.verified
+        assert not rig.report.verified
         await rig.after(0, *(stream.close for stream in streams))
 
 
@@ -416,20 +416,20 @@ async def test_only_a_check_verifies_the_program_behind_a_socket_helper(rig, che
         helper = asyncio.create_task(socket_helper(rig))
         await rig.after(10, rig.rotate, rig.host.shorten)
         assert await rig.after(10, rig.host.withdraw) == ("B", "B", True, None)
-        assert rig.effect.verified == bool(check)
+        assert rig.report.verified == bool(check)
         helper.cancel()
 
 
 async def test_a_check_that_knows_no_former_root_rules_none_out(rig):
     async with rig.agent(command=RELOAD, check=CHECK):
-        assert (rig.effect.confirmed, rig.effect.unchecked) == (True, True)
+        assert (rig.report.confirmed, rig.report.unchecked) == (True, True)
 
 
 async def test_a_check_that_sees_no_roots_leaves_them_unchecked(rig):
     rig.names_roots = False
     async with rig.agent(command=RELOAD, check=CHECK):
         await rig.after(10, rig.rotate, rig.host.shorten)
-        assert (await rig.after(20, rig.host.withdraw), rig.effect.unchecked) == (("B", "B", True, None), True)
+        assert (await rig.after(20, rig.host.withdraw), rig.report.unchecked) == (("B", "B", True, None), True)
 
 
 @pytest.mark.parametrize("before", ["the same check", "no check", "another state file"])
@@ -441,7 +441,7 @@ async def test_without_names_only_a_leaf_of_the_withdrawn_root_checks_a_program(
         await rig.after(20, rig.host.withdraw)
     program.restart()
     async with rig.agent(command=RELOAD, check=CHECK):
-        assert (await rig.after(60), rig.effect.unchecked) == (("B", "B", True, None), before != "the same check")
+        assert (await rig.after(60), rig.report.unchecked) == (("B", "B", True, None), before != "the same check")
 
 
 async def test_a_bundle_endpoint_is_named(rig):
