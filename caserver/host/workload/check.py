@@ -11,6 +11,9 @@ unverified. Where a handshake has once worked, a declined one is a failure.
 
 A program that asks only for other CAs may do so on purpose. It is no obstacle either, but it confirms nothing.
 
+A check does not show that clients are admitted. nginx completes every handshake, and refuses a client only in its answer to a
+request. We send none: it would reach the application in the name of the service, and the operator chooses the status of a refusal.
+
 With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
 """
 
