@@ -25,6 +25,7 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
 * ``jws``: signatures and algorithms of JWTs. ``jwt_svid``, ``jwt_key``: the validation and keys of JWT-SVIDs.
   ``cloud_limits``: what clouds accept.
 * ``host_proof``: the JWT with which a host logs in. ``effect_report``: the format of a holder's report.
+  ``leaf_proof``: how a host that a restore has lost proves the keys of its leaves.
 * ``spiffe_bundle``: reads the bundle of a partner. ``omitted_roots``: names the roots that ours lacks.
 * ``partner_string``: the word that partners exchange. ``bundle_list``: the bundles that hosts get beside the roots.
 * ``outline``: a few facts of a certificate for display. ``der``: splits DER.
