@@ -12,6 +12,7 @@ Begin with ``client`` for single requests, or with ``identity`` for a service.
   ``authorities``: learns new CAs of HTTPS.
 * ``login``: gets and renews short-lived tokens. ``host_proofs``: logs a host in, also with a wrong clock.
   ``host_keys``: its key files. ``machine``: what it says of itself. ``join_file``: reads its join string.
+  ``leaf_proofs``: shows its leaves if a restore has lost it.
 * ``identity``: TLS contexts that renew themselves. ``peers``: which peers they accept.
   ``leaf``: a leaf with its key and roots. ``usable``: keeps the former leaf if OpenSSL lacks ML-DSA.
 * ``feed``, ``directory``, ``workload_api``: get identities from the servers, from files, or from the workload agent.

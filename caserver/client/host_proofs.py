@@ -13,13 +13,16 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from caserver.client.client import Answer, UnexpectedResponse
+from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.host_keys import StoredKey, discard, new_key, pending_keys, usable_keys
+from caserver.client.leaf import Leaf
+from caserver.client.leaf_proofs import body_with_leaves
 from caserver.client.machine import describe_machine
 from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.errors import ErrorCode
 from caserver.pki.host_proof import SKEW_MAX, credential_of, make_proof
+from caserver.pki.leaf_proof import LEAVES, SHOW
 
 PATH = "/v1/acl/join"
 _EPOCH_SECONDS = re.compile(r"[0-9]{1,11}")  # not every later time is a date
@@ -48,6 +51,7 @@ class Proofs:
     def __init__(self, call: Callable[..., Answer], clock: Clock, *, is_ephemeral: bool = False) -> None:
         """``call`` sends a request without a token."""
         self._call, self._clock = call, clock
+        self._needs_leaves = ""  # the latest refused proof, if the server has asked for the leaves of its host
         self.clocks = ""  # names both clocks if they differ
         self._facts = {"ephemeral": "yes"} if is_ephemeral else {}  # a join adds the key that it replaces
 
@@ -71,11 +75,18 @@ class Proofs:
                 elif guesses := self._guesses(exc, at) if guesses is None else guesses:
                     at = guesses.pop(0)
                 else:
+                    self._needs_leaves = proof if exc.values.get(SHOW) == LEAVES else ""
                     text = "; ".join(filter(None, (exc.text, self.clocks)))
                     raise UnknownHost(exc.status, text, code=ErrorCode.LOGIN_REFUSED) from None
         if self.clocks:
             _log.warning("logged in, but %s; set the wrong clock right", self.clocks)
         return answer
+
+    def show(self, leaves: Iterable[Leaf]) -> None:
+        """After UnknownHost, prove the keys of these leaves if the server has asked for that. Older servers never ask."""
+        if self._needs_leaves and (body := body_with_leaves(self._needs_leaves, leaves)):
+            with suppress(ClientError):  # the answer is always a refusal
+                self._call("POST", PATH, body=body)
 
     def join(self, key_file: Path, join_token: str, entropy: Entropy, host: str = "") -> Joined | None:
         """Use a join token with a new key, which the caller then adopts; None if the servers refuse it.

@@ -14,7 +14,7 @@ import base64
 import errno
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
@@ -27,6 +27,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.host_keys import adopt, plain_key, read_key
 from caserver.client.host_proofs import PATH, Proofs, UnknownHost
+from caserver.client.leaf import Leaf
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.servers import is_outage
 from caserver.common.backoff import Backoff
@@ -107,9 +108,13 @@ class HostLogin:
         clock: Clock | None = None,
         entropy: Entropy | None = None,
         rejoin_remedy: Callable[[], str] | None = None,
+        leaves: Callable[[], Iterable[Leaf]] = tuple,
     ) -> None:
-        """The join token may be removed after the host has joined. ``rejoin_remedy`` returns the remedy for a useless key."""
-        self._rejoin_remedy = rejoin_remedy
+        """The join token may be removed after the host has joined. ``rejoin_remedy`` returns the remedy for a useless key.
+
+        ``leaves`` returns the present leaves of this host. With them, the servers can name a host that a restore has lost.
+        """
+        self._rejoin_remedy, self._leaves = rejoin_remedy, leaves
         self._token_file, self._key_file = join_token_file, key_file
         self._clock, self._entropy = clock or SYSTEM.clock, entropy or SYSTEM.entropy
         self._spent = ""  # a join token that is not tried again while the key works
@@ -142,6 +147,7 @@ class HostLogin:
             return proofs.send(stored, token if stored.is_for(token) else "")  # a restore may have undone the join
         except UnknownHost as exc:
             self._spent = ""
+            proofs.show(self._leaves())
             # The servers give an unknown key no reason. But this host has a key, so it has probably joined before.
             case = "if this host was deleted or lost in a restore, and should join again"
             exc.args = (f"{exc}; {case}, {self._how_to_return()}",)

@@ -52,6 +52,14 @@ def join_again(services: Sequence[str], join_file: Path | None, keyless_host: st
     )
 
 
+def join_lost_host(services: Sequence[str]) -> Remedy:
+    """Return how a machine returns whose host a restore has lost. The cluster also forgets a revocation, so the operator decides."""
+    file = f"{services[0]}.join"
+    invite = invitation(services, f"-out={file}", to="invite it (add its former -host-name, -dns and -ip)")
+    install = outside(f"give that file to `{_installation(file, services[0])}` on the machine")
+    return invite.then(install).given("only if the machine is yours and was never revoked")
+
+
 def end_shared_key(
     host: str, services: Sequence[str], dns_names: Sequence[str], addresses: Sequence[str], *, has_jwt: bool
 ) -> Remedy:

@@ -64,6 +64,7 @@ class NoteCode(StrEnum):
     JOIN_TOKEN_ENDS = "JoinTokenEnds", "id"
     HOSTS_SHARE_JOIN_TOKEN = "HostsShareJoinToken", "count"
     HOLDERS_UNKNOWN_AFTER_RESTORE = "HoldersUnknownAfterRestore"
+    HOSTS_LOST = "HostsLost", "hosts count"
 
     # Distrust and withdrawal of a root.
     EXTERNAL_ROOT_GIVEN_UP = "ExternalRootGivenUp", "root"

@@ -9,6 +9,7 @@
 * ``reported``: collects the faults of all servers. ``former_reported``: the same beside an older server.
   ``fault_checks``: makes a finding of each.
 * ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.
+  ``lost_hosts``: agents that call as hosts which a restore has lost.
   ``algorithms``: what is post-quantum. ``issuer``: whether the issuer URL leads to a server.
 
 This wing may import ``pki``, ``common`` and ``errors``.

@@ -225,7 +225,8 @@ CODES = READY_CODES | {
         WARNING,
     ),
     "HostsMissing": Code(
-        "Some hosts have not logged in since a restore.",
+        "Some hosts have not logged in since a restore. Or an agent calls as a host that the restored backup lacks; the finding "
+        "then names it, and prints how to [join it again](../guides/restore.md#hosts-that-joined-after-the-backup).",
         outside("running hosts return by themselves").otherwise(
             runbook("restore", to="tell the hosts"), "if the servers have new addresses"
         ),

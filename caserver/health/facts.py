@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
     from caserver.common.answers.servers import Degradation, Health, Keyring, ServerHealth
     from caserver.common.answers.upgrade import UpgradeStatus
+    from caserver.health.lost_hosts import LostHost
 
 REPORTS_LEVEL = 4  # the cluster takes no reports while the release of one of its servers does not know this level
 HOSTS = "the hosts"
@@ -101,6 +102,7 @@ class Facts:
     keyring: Keyring | None = None
     settings: Mapping[str, object] = field(default_factory=dict)  # DebugConfig and Backups of the server that answers
     hosts: HostsStatus | None = None
+    lost_hosts: Sequence[LostHost] = ()  # no released route has them
     holders: Holders | None = None
     uncounted_on: str = ""  # the server that answers, if its latest census is older than the present roots
     revocation: RevocationStatus | None = None  # while one is unfinished

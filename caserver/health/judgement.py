@@ -14,6 +14,7 @@ from caserver.health.codes import finding
 from caserver.health.consequences import OUTAGES, place, with_causes
 from caserver.health.facts import REPORTS, REPORTS_LEVEL, TOO_OLD, Facts, Gap
 from caserver.health.issuer import check_issuer
+from caserver.health.lost_hosts import check_lost_hosts
 from caserver.health.reported import check_reported
 from caserver.health.signing import check_signing
 from caserver.pki.checks import Check, Severity
@@ -86,6 +87,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *cluster.check_names(facts.services),
         *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
         *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
+        *check_lost_hosts(facts.lost_hosts),
         *cluster.check_inherited_tokens(facts.tokens),
         *cluster.check_logins(facts.login_risks),
         *check_issuer(facts.issuer),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, NotRequired, TypedDict
 
 if TYPE_CHECKING:
@@ -87,6 +88,8 @@ class JoinRequest(TypedDict):
     JoinToken: NotRequired[str | None]
     AuthMethod: NotRequired[str | None]
     BearerToken: NotRequired[str | None]
+    Leaves: NotRequired[Sequence[SignedLeaf] | None]
+    Chain: NotRequired[Sequence[str] | None]
 
 
 class LoginRequest(TypedDict):
@@ -95,3 +98,10 @@ class LoginRequest(TypedDict):
     AuthMethod: NotRequired[str | None]
     BearerToken: NotRequired[str | None]
     Meta: NotRequired[dict[str, str] | None]
+
+
+class SignedLeaf(TypedDict):
+    """Leaf of a host, whose key has signed the proof of that host."""
+
+    Certificate: str
+    Signature: str

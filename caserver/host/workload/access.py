@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from caserver.client.authorities import Authorities
 from caserver.client.client import Answer, Client, ClientError, ClientSettings
-from caserver.client.leaf import Identities
+from caserver.client.leaf import Identities, Leaf
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.server_order import random_start
 from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
@@ -105,6 +105,7 @@ def credentials_of(
     runtime: Runtime = SYSTEM,
     on_join: Callable[[Answer], object] = lambda _: None,
     rejoin_remedy: Callable[[], str] | None = None,
+    leaves: Callable[[], Iterable[Leaf]] = tuple,
 ) -> Credentials:
     """Return the source of the token; ``call`` sends a login. The other functions are as for the logins of hosts."""
     given = access.credentials
@@ -117,7 +118,9 @@ def credentials_of(
 
     clock, entropy = runtime.clock, runtime.entropy
     if isinstance(given, JoinedHost):
-        request = HostLogin(None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy, rejoin_remedy=rejoin_remedy)
+        request = HostLogin(
+            None, given.state_dir / KEY_FILE, clock=clock, entropy=entropy, rejoin_remedy=rejoin_remedy, leaves=leaves
+        )
         if given.jwts and access.auth_method:
             from caserver.host.workload.machines.login import MachineLogin  # noqa: PLC0415 - as above
 
@@ -130,6 +133,8 @@ def credentials_of(
         return login
     if isinstance(given, HostKey):
         return Login(
-            call, HostLogin(given.join_token_file, given.key_file, clock=clock, entropy=entropy), runtime=runtime
+            call,
+            HostLogin(given.join_token_file, given.key_file, clock=clock, entropy=entropy, leaves=leaves),
+            runtime=runtime,
         )
     return Login(call, AuthMethodLogin(given.auth_method, given.bearer_token_file), runtime=runtime)

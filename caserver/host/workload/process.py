@@ -432,7 +432,9 @@ class Agent:
             runtime = self._machine.runtime
             self._access = (
                 access,
-                credentials_of(access, self._send_login, runtime, on_join, lambda: rejoin_remedy(self._settings)),
+                credentials_of(
+                    access, self._send_login, runtime, on_join, lambda: rejoin_remedy(self._settings), self._leaves
+                ),
             )
         else:
             self._access[1].renew()  # there may be a new join token
@@ -471,6 +473,10 @@ class Agent:
         """Get new leaves after a login has joined again: a copy of this disk, or a thief, may have the keys of the old ones."""
         note_return(self._settings, answer)
         loop.call_soon_threadsafe(self.reload)
+
+    def _leaves(self) -> list[Leaf]:
+        """Return the leaves that the services have. Any thread may call it."""
+        return [*self.identities.leaves.values()]
 
     def _send_login(self, method: str, path: str, *, body: bytes) -> Answer:
         """Send a login to a server that the present feed has checked. Credentials outlive a reload."""

@@ -18,6 +18,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import Holder
+from caserver.server.holders.lost_hosts import LostCall, lasts, warning_of
 from caserver.server.holders.pods import PodReceipt, named_signers
 from caserver.server.holders.presence import Coverage, LastSeen
 from caserver.server.holders.receipt import Receipt
@@ -54,6 +55,7 @@ class Census(Doubts):
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
+    lost_hosts: list[LostCall] = field(default_factory=list)  # they still call, and are no holders
     deleted_accounts: dict[str, set[Holder]] = field(default_factory=dict)  # root ID -> deleted holders of its leaves
     pods: list[PodReceipt] = field(default_factory=list)  # the leaves that pods use, under any root
     pod_renewal: int = 0  # seconds in which every pod gets a new leaf; 0 without a signer
@@ -112,6 +114,18 @@ class Census(Doubts):
     def deleted_under(self, root_ids: Iterable[str]) -> set[Holder]:
         """Return the accounts of the deleted holders that have leaves under these roots."""
         return {account for root_id in root_ids for account in self.deleted_accounts.get(root_id, ())}
+
+    def note_lost_hosts(self, calls: Collection[LostCall], now: int) -> None:
+        """Enter the lost hosts, after all holders. A host that is still a holder has a finding of its own."""
+        holders = {holding.holder.host_id for holding in self.holdings} - {""} if calls else set()
+        self.lost_hosts = [call for call in calls if call.host_id not in holders]
+        self.presence_lasts = min(self.presence_lasts, lasts(self.lost_hosts, now))
+
+    def after_restore(self, root_ids: Iterable[str]) -> list[notes.Note]:
+        """Warn of the holders from after a restored backup, whom the withdrawal of these roots cuts off."""
+        if self.lost_hosts:
+            return [warning_of(self.lost_hosts)]
+        return [AFTER_RESTORE] if self.restored.intersection(root_ids) else []
 
     def doubt(self, root_ids: Collection[str] = ()) -> str:
         """Return why further holders may depend on these former roots, by default on any; empty if all are known."""

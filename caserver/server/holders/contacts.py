@@ -42,7 +42,7 @@ class ContactRecord(Value, frozen=True, array_like=True, gc=False):
     at: float = 0.0
     services: tuple[str, ...] = ()  # ``Report.configured``
     listed_at: float = 0.0  # 0: the process has sent no such list to this server
-    run: str = ""  # that has sent it
+    run: str = ""  # that has sent it; for ``lost_hosts``, the facts of the call
 
     @property
     def key(self) -> _Key:
@@ -168,6 +168,11 @@ class OwnContacts:
         at = self._next_time()
         self._write(replace(self._record(holder, reporter), services=services, listed_at=at, run=run, at=at))
         self.end(holder, reporter)
+
+    def note_refused(self, holder: str, reporter: str, facts: str) -> None:
+        """Note a single call that was refused. Its record has ended at once, and has ``facts`` in place of a run."""
+        at, now = self._next_time(), epoch_seconds(self._clock)
+        self._write(ContactRecord(holder, reporter, self._server, self._process, at, now, at, run=facts))
 
     def correct(self, record: ContactRecord) -> None:
         """Write a lasting contact again that a record of a former process has replaced, because its clock was ahead."""

@@ -18,6 +18,7 @@ from caserver.common.long_work import Steps
 from caserver.common.text.quoting import first_few
 from caserver.common.text.times import format_time
 from caserver.pki.effect_report import TRANSIENT, tag_of_id
+from caserver.server.holders import lost_hosts
 from caserver.server.holders.announcements import announced_reports
 from caserver.server.holders.census import AT_ONCE, Census, Lag
 from caserver.server.holders.contacts import LINGER, ContactRecord
@@ -51,14 +52,15 @@ def count_holders(
     restored_at: int,
     now: int,
     complete: Collection[str] = (),
-    contacts: Iterable[ContactRecord] = (),
+    contacts: Collection[ContactRecord] = (),
 ) -> Steps[None]:
     """Fill a census that has only the facts of pods and of this server.
 
     ``heard`` are the processes whose receipts are all there. The latest restore was not after ``restored_at``.
     ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
     """
-    count = _Count(census, state, now)
+    calls = lost_hosts.latest_calls(contacts) if state.restored_index else []
+    count = _Count(census, state, now, lost_hosts.rejoined(state, calls))
     yield from count.read_receipts(receipts, heard)
     yield from count.read_ledger(complete)
     yield from count.read_stranded()
@@ -71,16 +73,17 @@ def count_holders(
     count.note_nameless()
     count.note_missing_hosts()
     count.note_presence()
+    census.note_lost_hosts(lost_hosts.still_calling(state, calls, now), now)
 
 
 class _Count:
     """The work on one census."""
 
-    def __init__(self, census: Census, state: CAState, now: int) -> None:
+    def __init__(self, census: Census, state: CAState, now: int, rejoined: dict[str, str]) -> None:
         self._census, self._state, self._now = census, state, now
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
-        self._renamed = successors(state.acl)
+        self._renamed = successors(state.acl) | rejoined
         self._processes = Processes(state, census.coverage, self._renamed, now, census.records_began_at)
         self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
         self._holders: dict[str, Holder] = {}  # results of ``_merged``

@@ -25,6 +25,7 @@ from caserver.pki.effect_report import tag_of_id
 from caserver.server.holders.census import Census
 from caserver.server.holders.contacts import ContactRecord, ContactTable, OwnContacts
 from caserver.server.holders.counting import count_holders
+from caserver.server.holders.lost_calls import LostCalls
 from caserver.server.holders.pod_table import MaySign, PodTable
 from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
 from caserver.server.holders.presence import Coverage
@@ -101,6 +102,7 @@ class Records(ABC):
             clock=clock,
         )
         self.agents = KnownAgents(log, self._contacts, clock)
+        self.lost_calls = LostCalls(log, self._contacts, self.presence, recipients=self._recipients, clock=clock)
         self._bundle_read_at = self._offer_read_at = 0
         self._started_at = clock.monotonic()
         self._began_at = clock.now().timestamp()  # as in ``ReceiptPage``
@@ -202,6 +204,10 @@ class Records(ABC):
     def of_holder(self, holder: str) -> list[Receipt]:
         """Return the receipts of the leaves that a holder has not given up."""
         return [each for _, each in self._known.values() if each.holder == holder and each.is_held]
+
+    def _recipients(self, serials: set[int]) -> dict[int, str]:
+        """Return a holder of each of these leaves that has a receipt."""
+        return {serial: holder for serial, holder in self._known if serial in serials}
 
     def of_pod(self, uid: str, serial: int) -> PodReceipt | None:
         """Return the receipt of one leaf."""

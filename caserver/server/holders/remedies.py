@@ -70,7 +70,7 @@ _ABSENT = frozenset({Reason.SILENT, Reason.NO_NEW_LEAF, Reason.ENDED, Reason.AWA
 _NOTICED = 60  # seconds after which a stopped agent no longer counts as connected, and can be dismissed
 _LOST = "a restore has dropped its host, so its agent cannot log in"
 _JOIN = outside(
-    "join the machine again, unless it is gone: create a join string for all its services with `caserver invite`, and give "
+    "join the machine again, unless it is gone or was revoked: create a join string for all its services with `caserver invite`, and give "
     "that to `caserver install` on the machine"
 )
 
@@ -81,7 +81,7 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     """Return the problem and the remedy. With the ``host`` of the holder, the remedy can name its other services."""
     dismissal = run("holders dismiss", printable(finding.holder))
     if read_holder(finding.holder).kind is Kind.HOST and not finding.host_id:
-        return _LOST, _JOIN.then(dismissal)
+        return _LOST, _JOIN.otherwise(dismissal, "only if it is gone for good, or if it is still listed after its join")
     problem, remedy = _words(finding)
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token

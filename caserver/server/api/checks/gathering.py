@@ -34,6 +34,7 @@ from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.authority.cluster_servers import servers
 from caserver.server.authority.upkeep.forecast import notice
+from caserver.server.holders import lost_hosts
 from caserver.server.node.survey import Survey
 from caserver.server.operations.ca import Expiry, ReadCleanups, ReadForecast, ReadRevocation
 from caserver.server.operations.cluster import ReadIndex, ReadServers
@@ -217,6 +218,8 @@ class Gathering:
             facts.holders = _plain(self.shown.holders)
         if not node.gate.mode.enabled:  # no host can join
             return
+        calls = lost_hosts.still_calling(node.log.state, survey.census.lost_hosts, survey.timing.now)
+        facts.lost_hosts = lost_hosts.shown(calls)  # a join needs no new census to end the warning
         if self._may(ACL_READ):
             self.shown.hosts = await hosts.status_of(node, node.log.state.acl, survey)
             facts.hosts = _plain(self.shown.hosts)

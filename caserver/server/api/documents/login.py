@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from caserver.common.text.fields import format_go_duration
 from caserver.errors import InvalidRequest
+from caserver.pki.leaf_proof import CHAIN_MAX, LEAVES_MAX
 from caserver.server.acl.auth_methods import ONLY_JWT, public_part
 from caserver.server.api.documents.acl import duration_seconds
 from caserver.server.api.documents.ca import UUID, Codes, Count, Document, Duration, decode
@@ -121,6 +122,13 @@ class LoginRequest(Document, frozen=True):
     meta: Annotated[Mapping[str, str], Meta(description="For the description of the token.")] = {}
 
 
+class SignedLeaf(Document, frozen=True):
+    """Leaf of a host, whose key has signed the proof of that host."""
+
+    certificate: Annotated[bytes, Meta(description="In DER.")]
+    signature: bytes
+
+
 class JoinRequest(Document, frozen=True):
     """Exchanges the proof of a host for a token."""
 
@@ -128,6 +136,12 @@ class JoinRequest(Document, frozen=True):
     join_token: Annotated[str, Meta(description="Needed until the host has joined.")] = ""
     auth_method: Annotated[str, Meta(description="With BearerToken, in place of JoinToken.")] = ""
     bearer_token: Annotated[str, Meta(description="JWT of the platform, which names the machine.")] = ""
+    leaves: Annotated[
+        tuple[SignedLeaf, ...], Meta(description="Only after a refusal that asks for them.", max_length=LEAVES_MAX)
+    ] = ()
+    chain: Annotated[
+        tuple[bytes, ...], Meta(description="With Leaves: their intermediates, in DER.", max_length=CHAIN_MAX)
+    ] = ()
 
 
 def decode_auth_method(body: str) -> tuple[AuthMethod, str]:

@@ -13,9 +13,11 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import first_few
-from caserver.errors import ErrorCode, InvalidRequest
+from caserver.errors import ErrorCode, InvalidRequest, PermissionDenied
 from caserver.health.facts import LoginRisk
+from caserver.pki.leaf_proof import LEAVES, SHOW
 from caserver.server.acl.binding_rules import twins_of
+from caserver.server.acl.gate import DENIED
 from caserver.server.acl.issuers.risks import open_rules, risks_of
 from caserver.server.acl.machines.checks import shared_jwts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
@@ -73,14 +75,27 @@ async def join(node: NodeView, call: Call) -> Reply:
     Only this answer shows the secret of the token. ``X-Caserver-Host`` has the ID of the host. If the join token was
     for several hosts, that header has the ID of the join token, and ``X-Caserver-Member`` has the ID of the host. If a
     proof is refused for its time, the text ends with ``next proof: iat=SECONDS``.
+
+    After a restore, a refusal may have the value ``show=leaves``. The agent then repeats its proof with ``Leaves``, so that
+    health and revocations can name a host that the backup lacks. A request with ``Leaves`` is always refused.
     """
     given = decode(call.text, JoinRequest, _DECODING)
+    if given.leaves:
+        signed = [(leaf.certificate, leaf.signature) for leaf in given.leaves]
+        node.receipts.lost_calls.note_leaves(given.proof, signed, given.chain, call.address)
+        raise PermissionDenied(f"{DENIED}: leaves do not log a host in").with_code(ErrorCode.LOGIN_REFUSED)
     accessor_id, secret = new_id(node.entropy.bytes(16)), new_secret(node)
     join_token = Secret(given.join_token) if given.join_token else None
     request = Join(Secret(given.proof), join_token, accessor_id, secret)
     if given.bearer_token and node.log.state.level >= MACHINES_LEVEL:  # below it, no auth method lets machines join
         request = replace(request, auth_method=given.auth_method, bearer=Secret(given.bearer_token))
-    return await written_token(node, call, request, secret)
+    try:
+        return await written_token(node, call, request, secret)
+    except PermissionDenied as exc:
+        if exc.code is ErrorCode.LOGIN_REFUSED and node.receipts.lost_calls.note_refusal(given.proof, call.address):
+            refusal = PermissionDenied(f"{exc.detail}; after a restore, an agent may show its {LEAVES}")
+            raise refusal.with_code(exc.code, **{SHOW: LEAVES}) from None
+        raise
 
 
 # Auth methods ---------------------------------------------------------------------------------------------------------

@@ -279,9 +279,12 @@ def _with_machine(state: CAState, host: Host, address: str, machine: dict[str, s
     at = host.proved_at
     contact = Contact(address, machine["label"], machine["release"], machine["disk"], machine["boot"], at, at)
     with suppress(ValueError):  # not hexadecimal
-        former = state.acl.hosts.get(bytes.fromhex(machine["former"])) if is_join else None
+        key = bytes.fromhex(machine["former"]) if is_join else b""
+        former = state.acl.hosts.get(key)
         if former is not None and has_joined_again(former, contact):
             host = replace(host, follows=(former.credential, former.proved_at))
+        elif former is None and state.restored_index and key not in {b"", host.credential}:
+            host = replace(host, follows=(key, at))  # a restore may have lost that host; see ``holders.lost_hosts``
     remember = max([TOKEN_LIFETIME, *(root.leaf_ttl_max for root in state.roots)])
     most = CONTACTS_MAX if state.acl.lookup.size < SIZE_NEAR else 1
     return replace(host, contacts=with_contact(host, contact, remember=remember, most=most))

@@ -32,7 +32,7 @@ from caserver.server.authority.rotation.returning_root import way_to_return
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.config_reader import SHARED_KEYS
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
-from caserver.server.holders.census import AFTER_RESTORE, Census, Lag, TakeCensus
+from caserver.server.holders.census import Census, Lag, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.exemptions import stranded_by
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
@@ -515,8 +515,8 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         warnings.append(
             Note(NoteCode.HOLDERS_UNKNOWN, f"it is unknown who else needs these roots: {doubt}", reason=doubt)
         )
-    elif census.restored.intersection(gone):
-        warnings.append(AFTER_RESTORE)
+    if census.lost_hosts or not doubt:
+        warnings += census.after_restore(gone)
     return warnings
 
 

@@ -15,7 +15,7 @@ from caserver.remedies import run
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import Verdict
-from caserver.server.holders.census import AFTER_RESTORE, Census
+from caserver.server.holders.census import Census
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind
 from caserver.server.holders.reasons import Reason
@@ -248,7 +248,7 @@ def blind_spots(
     # With details, the lists name each holder without reports. Only partners and unknown holders are in no list.
     is_unlisted = census.has_gaps or any(map(may_trust, partners_of(state))) or not has_details
     found = [_UNSEEN] if verdict.evidence.has_unseen and is_unlisted else []
-    found += [AFTER_RESTORE] if census.restored.intersection(going) else []
+    found += census.after_restore(going)
     found += reader_warnings(state) if verdict.has_readers else []
     deleted = census.deleted_under(going)
     if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):

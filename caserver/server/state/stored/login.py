@@ -144,7 +144,8 @@ class Host(Value, frozen=True, gc=False):  # gc: as for ``LeafBatch``
     name: str | UnsetType = UNSET  # given by an operator; level 3, as are the following
     uses: int | UnsetType = UNSET  # hosts that a join token for several can still admit
     joined_with: str | UnsetType = UNSET  # ID of such a join token
-    follows: tuple[bytes, int] | UnsetType = UNSET  # credential and last proof of the host that its machine was before
+    # Credential and last proof of the host that its machine was before. If a restore has lost that host: the time of the join.
+    follows: tuple[bytes, int] | UnsetType = UNSET
     contacts: tuple[Contact, ...] | UnsetType = UNSET  # the latest first
     claims: tuple[Claim, ...] | UnsetType = UNSET  # only for leaves whose key the host has made
     principal: Principal | UnsetType = UNSET  # the machine, if it has joined with a JWT; level 4, as is the next one
