@@ -75,6 +75,7 @@ from caserver.server.authority.writes import Write, WriteHandlers
 from caserver.server.ca_settings.comparison import SettingChange, changes, not_in_force
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.census_keeper import CensusKeeper
 from caserver.server.holders.pods import PodLeaves
 from caserver.server.holders.records import Records
 from caserver.server.keys.bundles import LeaderKeys
@@ -161,6 +162,7 @@ class Authority:
         gate: Gate,
         tokens: Tokens,
         census: TakeCensus,
+        censuses: CensusKeeper,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         withheld: Callable[[LeafBatch | IssuedLeaf], None],
@@ -243,7 +245,7 @@ class Authority:
             take=self._take_step,
             rotation=self._rotation,
             census=census,
-            records=records,
+            censuses=censuses,
             reissued=reissued,
             pod_leaves=pod_leaves,
             gate=gate,

@@ -52,6 +52,7 @@ from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
 from caserver.server.daemon.health import Health, Validity, trust_faults
+from caserver.server.holders.census_keeper import CensusKeeper
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.keys.https_ca import HttpsCA
@@ -202,6 +203,7 @@ def assemble(
     key_sets = KeySets(log, clock=clock)
     jwt_check = JWTCheck(log, gate=gate, key_sets=key_sets)
     receipts: Receipts = Receipts(log, leader=lambda: leader, clock=clock, entropy=entropy, may_sign=gate.may_sign)
+    censuses = CensusKeeper(log, census=receipts.census, records=receipts, clock=clock)
     reach = KeyReach(
         log,
         providers=providers,
@@ -225,6 +227,7 @@ def assemble(
         gate=gate,
         tokens=tokens,
         census=receipts.census,
+        censuses=censuses,
         records=receipts,
         reissued=receipts.reissued,
         pod_leaves=receipts.pod_leaves,
@@ -235,7 +238,6 @@ def assemble(
         backups_of=lambda server: _backups_of(server, log, schedule, leader),
         download=download,
     )
-    hosts = Hosts(log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard, jwts=jwt_check)
     conditions = Conditions(
         log,
         authority=authority,
@@ -275,7 +277,9 @@ def assemble(
             **authority.write_handlers,
             **tokens.write_handlers,
             **Logins(log, gate=gate, hasher=hasher, writes=writes, jwts=jwt_check).write_handlers,
-            **hosts.write_handlers,
+            **Hosts(
+                log, gate=gate, hasher=hasher, writes=writes, guard=authority.clock_guard, jwts=jwt_check
+            ).write_handlers,
             **Presence(gate=gate, writes=writes, guard=authority.clock_guard).write_handlers,
             **cluster_servers.write_handlers,
         },
@@ -298,7 +302,7 @@ def assemble(
         has_leader=lambda: log.leadership.leader is not None,
         is_reissuing=lambda: is_reissuing(log.state, clock.now().timestamp()),
     )
-    inventory, surveyor = Inventory(log, clock), Surveyor(log, receipts, clock)
+    inventory, surveyor = Inventory(log, clock), Surveyor(log, receipts, censuses, clock)
     leaf_requests = LeafRequests(
         log,
         leader,

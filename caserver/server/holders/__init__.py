@@ -48,7 +48,7 @@ skip            one revocation may go on without a process   in the state, until
 
 **The other files.**
 
-* ``running_count``: follows the reports between two censuses. It can only say "not yet".
+* ``census_keeper``: keeps the latest census, and decides when to take the next one. Only a fresh census permits a step.
 * ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
 * ``lost_hosts``: hosts that a restore has lost, and whose agents still call; they only cause a warning.
   ``lost_calls``: checks their proofs, and notes them as contacts.

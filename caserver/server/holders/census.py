@@ -11,7 +11,6 @@ from math import ceil, inf
 from typing import Protocol
 
 from msgspec import field
-from msgspec.structs import replace
 
 from caserver.common import notes
 from caserver.common.note_codes import NoteCode
@@ -88,19 +87,6 @@ class Census(Doubts):
     def pause(self) -> float:
         """The least seconds until the next census of this size."""
         return min(max(len(self.holdings) / _HOLDERS_PER_SECOND, self.receipts / _RECEIPTS_PER_SECOND), _PAUSE_MAX)
-
-    def after_moves(self, moved: Collection[Holding]) -> Census:
-        """Return the census after these holders have reported that they have come to the active root."""
-        services = {holding.service for holding in moved}
-        behind = self.behind | {service: dict(self.behind.get(service, {})) for service in services}
-        moved_at = dict(self.moved_at)
-        for holding in moved:
-            if behind[holding.service].pop(holding.name, None) is not None:
-                moved_at[holding.service] = max(holding.reports[0].moved_at, moved_at.get(holding.service, 0))
-        for service in services:
-            if not behind[service]:
-                del behind[service]
-        return replace(self, behind=behind, moved_at=moved_at)
 
     def lag_of(self, service: str, holder: str) -> Lag:
         """Return how a holder in ``behind`` depends on its former root."""

@@ -87,8 +87,6 @@ class Evidence(Struct):
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
     has_secrets: bool = False  # so each step waits for kubelets
-    # Those of the moving reporters that only their next report changes: one connected process, without a failure.
-    followers: list[tuple[Holding, FullFinding]] = field(default_factory=list)
 
     @property
     def behind(self) -> list[FullFinding]:
@@ -98,25 +96,6 @@ class Evidence(Struct):
     def due_seconds(self, now: int) -> int:
         """Return the seconds until the last planned move."""
         return max([0, *(each.planned_at - now for each in self.behind)])
-
-    def revised(self, ended: Collection[FullFinding], anew: Evidence) -> Evidence:
-        """Return the evidence after some followers have moved or failed. ``anew`` is the new evidence about only them."""
-        struck = set(map(id, ended))
-        return replace(
-            self,
-            confirmed=self.confirmed + anew.confirmed,
-            written=self.written + anew.written,
-            unchecked=self.unchecked + anew.unchecked,
-            findings=[*anew.findings, *(finding for finding in self.findings if id(finding) not in struck)],
-            moving=self.moving - len(struck) + anew.moving,
-            moving_reporters=self.moving_reporters - len(struck) + anew.moving_reporters,
-            awaited=self.awaited - len(struck) + anew.awaited,
-            verified=self.verified + anew.verified,
-            unverified=[*self.unverified, *anew.unverified],
-            blockers=[*anew.blockers, *self.blockers],
-            serves_bundle=self.serves_bundle or anew.serves_bundle,
-            followers=[follower for follower in self.followers if id(follower[1]) not in struck],
-        )
 
 
 def weigh(state: CAState, census: Census, goal: Goal, timing: Timing, *, going: Collection[str] = ()) -> Evidence:
@@ -332,18 +311,9 @@ class _Scale:
             evidence.awaited += not finding.is_skipped
             evidence.moving += is_moving
             evidence.moving_reporters += is_moving
-            if is_moving and self._only_follows(holding):
-                evidence.followers.append((holding, finding))
             return finding
         self._count_as_moved(holding, processes, reports)
         return self._first_failure(holding, processes)
-
-    def _only_follows(self, holding: Holding) -> bool:
-        process = holding.processes[0]
-        is_alone = len(holding.reports) == len(holding.processes) == 1 and not holding.leaf.cache
-        return is_alone and not (
-            process.id or process.retired or process.last_failure or holding.service in self._state.denied
-        )
 
     def _lagging(self, processes: Iterable[Process]) -> Iterator[_Lagging]:
         for process in processes:

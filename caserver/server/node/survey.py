@@ -1,8 +1,7 @@
 """The holders as every signal shows them: commands, metrics and the page.
 
-A census walks all holders, and signals ask every few seconds. So a survey is kept until something arrives that can change its
-findings (``holders.running_count``). Renewals, logins and the moves of healthy holders cannot. The route of the verdict reads
-the survey that ``Surveyor.run`` keeps.
+A survey judges one census. Signals ask every few seconds, so they share a survey for as long as ``holders.census_keeper`` keeps
+its census. The route of the verdict reads the survey that ``Surveyor.run`` keeps.
 """
 
 from __future__ import annotations
@@ -24,32 +23,27 @@ from caserver.common.long_work import Steps, in_turns
 from caserver.common.pod_times import PROJECTION
 from caserver.pki.effect_report import Obstacle
 from caserver.server.holders.census import AT_ONCE, Census
+from caserver.server.holders.census_keeper import PAUSES_AT_REST, CensusKeeper, KeptCensus
 from caserver.server.holders.contacts import LINGER
-from caserver.server.holders.deleted import lacks_service
-from caserver.server.holders.disturbances import disturbance
 from caserver.server.holders.evidence import Evidence, Timing, are_confirmed, weighing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
-from caserver.server.holders.identity import Holder, Kind, read_holder
+from caserver.server.holders.identity import read_holder
 from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of, takes_reports
+from caserver.server.holders.reported import Goal, Note, Reported, RevocationStep, note_of
 from caserver.server.holders.risks import Risk, risks
-from caserver.server.holders.running_count import RunningCount, lasts_in_change, watched_accounts
 from caserver.server.node.receipts import Receipts
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
-from caserver.server.replication.selectors import links
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import CAState
 
-# Seconds that a survey lasts without news. Only time makes a failing holder silent, or ends the leaf of a stopped one.
+# Seconds that a survey lasts if no record arrives. Only time makes a failing holder silent, or ends the leaf of a stopped one.
 LASTS_IN_DOUBT, LASTS_WITH_FINDINGS, LASTS = 10.0, 60.0, 600.0
-_LOOK_EVERY = 1.0  # seconds, during a blocking query
+_POLL_EVERY = 1.0  # seconds, during a blocking query
 _PROMPT = 0.5  # seconds that a scrape waits for a survey
-REFRESH = 2.0  # least seconds between two looks in the background
-_BACKGROUND_FACTOR = 6  # in a large fleet, the background pauses this many times as long as callers do
+REFRESH = 2.0  # least seconds between two surveys in the background
 UNREAD_FOR = 3600.0  # seconds after the last call of ``latest``; then the background no longer counts a large fleet
 
 _log = structlog.get_logger("caserver.node.survey")
@@ -112,15 +106,6 @@ class Survey(Struct, frozen=True, dict=True):
         kinds = ([each for each in kind if search in each.service][:most] for kind in (self.failing, self.at_risk))
         return [*dict.fromkeys(each for kind in kinds for each in kind)]
 
-    def followed(self, count: RunningCount, now: int) -> Survey:
-        """Return the survey after some followers have moved."""
-        evidence = count.evidence
-        left = set(evidence.findings) if self.risks else set()
-        found = {finding: risk for finding, risk in self.risks.items() if finding in left}
-        passed = max(0, now - self.timing.now)
-        timing = replace(self.timing, now=now, age=self.timing.age + passed, waited=self.timing.waited + passed)
-        return Survey(count.census, evidence, timing, found, self.reissued)
-
     def says_the_same(self, other: Survey) -> bool:
         """Return whether both name the same holders for the same reasons."""
         mine, theirs = self.census, other.census
@@ -132,49 +117,55 @@ class Survey(Struct, frozen=True, dict=True):
         )
 
 
-class _Kept(Struct):
-    """A survey, and all that tells whether it still holds."""
+class _Kept(Struct, frozen=True):
+    """A survey, and the facts that its later readers need."""
 
     survey: Survey
-    count: RunningCount
-    ordinal: int  # of the census
-    occasion: object
+    goal: Goal
+    serial: int  # of its census
     roots: object  # ``_roots`` at the time of the census
-    number: int  # of the last receipt or report that was looked at
-    edits: object
-    had_followers: bool
+    pause: float  # of the census, while it had its holdings
+    lasts: float  # seconds in which time alone changes no finding
 
 
 class Surveyor:
-    """Takes the surveys of this server, and keeps the latest."""
+    """Judges the censuses of this server for the signals, and keeps the latest survey."""
 
-    def __init__(self, log: Log, receipts: Receipts, clock: Clock) -> None:
-        self._log, self._receipts, self._clock = log, receipts, clock
+    def __init__(self, log: Log, receipts: Receipts, censuses: CensusKeeper, clock: Clock) -> None:
+        self._log = log
+        self._receipts = receipts
+        self._censuses = censuses
+        self._clock = clock
         self._turn = asyncio.Lock()
         self._kept: _Kept | None = None
         self._contacts: dict[str, int] = {}  # by the ID of their host
         self._reports: dict[str, _Reports] = {}  # by the ID of their host
+        self._noted = 0  # number of the last record in those two
         self._scrape: asyncio.Future[Survey] | None = None
         self._read_at = -inf  # monotonic; the last call of ``latest``
         self._wake_up: asyncio.Event | None = None  # while the background waits for that call
-        self.taken = 0  # censuses so far
         self.edition = 0  # rises when a survey says something else than the former one
 
-    async def current(self, *, exact: bool = False) -> Survey:
-        """Return a survey with the present findings. Its counts of healthy holders may be old, unless it is ``exact``.
+    @property
+    def taken(self) -> int:
+        """The number of censuses so far."""
+        return self._censuses.taken
 
-        An exact survey needs no census while followers are behind, because it then says "not yet" anyway.
+    async def current(self, *, exact: bool = False) -> Survey:
+        """Return the survey of a recent census. An ``exact`` survey has a fresh census, unless it says "not yet" anyway.
+
+        Example: ``rotate -wait`` asks every second. While 4,000 agents are moving, it gets the kept survey. Only a fresh
+        census tells it that no agent is behind.
         """
-        before = self.taken
+        censuses = self._censuses
+        since = censuses.taken
         async with self._turn:
-            kept = self._kept
-            # Callers that wait together share a census, if it began after they came.
-            is_shared = kept is not None and kept.ordinal > before and kept.occasion == self._occasion()
-            if kept is None or not (
-                is_shared or (await self._holds(kept) and (not exact or _is_under_way(kept.count)))
-            ):
-                kept = await self._take()
-            return kept.survey
+            lasts = self._kept.lasts if self._kept and self._kept.serial == censuses.taken else 0.0
+            survey = await self._survey_of(await censuses.recent(since, lasts=lasts))
+            if exact and not survey.evidence.moving_reporters:
+                survey = await self._survey_of(await censuses.fresh(since))
+            self._note_contacts()
+            return survey
 
     async def latest(self) -> Survey | None:
         """Return the survey that the background keeps; None if it has compared the holders with other roots."""
@@ -196,7 +187,7 @@ class Surveyor:
             except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
                 _log.exception("cannot count the holders")
                 self._kept = None
-            pause = _BACKGROUND_FACTOR * self._kept.count.pause if self._kept else LASTS_IN_DOUBT
+            pause = PAUSES_AT_REST * self._kept.pause if self._kept else LASTS_IN_DOUBT
             await wait_at_most(self._clock, max(REFRESH, pause), self._log.changed(_roots, roots))
             if self._kept and pause > REFRESH and self._clock.monotonic() > self._read_at + UNREAD_FOR:
                 self._wake_up = asyncio.Event()
@@ -216,7 +207,7 @@ class Surveyor:
             await self.current()
             if self.edition != edition:
                 return
-            await self._clock.sleep(_LOOK_EVERY)
+            await self._clock.sleep(_POLL_EVERY)
 
     def last_contact(self, host_id: str) -> int:
         """Return when a host has last got a leaf or reported, as of the last call of ``current``; 0 if that is unknown."""
@@ -234,7 +225,7 @@ class Surveyor:
                 by_service.setdefault(each.service, []).append(each)
         if self._kept is None:
             return {}
-        goal, now = self._kept.count.goal, epoch_seconds(self._clock)
+        goal, now = self._kept.goal, epoch_seconds(self._clock)
         return {service: are_confirmed(each) for service, each in by_service.items() if _has_goal(each, goal, now)}
 
     def settled_at(self, host_id: str) -> dict[str, float | None]:
@@ -248,43 +239,11 @@ class Surveyor:
         unseen = {report.service for report in reports if note_of(report) != Note.VERIFIED}
         return unseen.union(self._kept.survey.unserved.get(host_id, ()) if self._kept else ())
 
-    def _occasion(self) -> object:
-        state, leadership = self._log.state, self._log.leadership
-        roots = state.roots_index, disturbance(state, leadership), state.revocation, state.dismissed, state.denied
-        return roots, links(state, leadership), takes_reports(state, leadership)
-
-    async def _holds(self, kept: _Kept) -> bool:
-        """Take the records that have arrived, and return whether the next census can wait."""
-        count = kept.count
-        if kept.occasion != self._occasion() or not count.holds(self._clock.monotonic()):
-            return False
-        count.is_urgent = count.is_urgent or self._is_outdated_by_edit(kept)
-        await in_turns(self._clock, count.following(self._log.state, self._receipts))
-        if kept.had_followers and not count.has_followers:  # only a census may say that all have moved
-            return False
-        self._note_contacts(self._receipts.after(kept.number))
-        kept.number = self._receipts.number
-        if count.evidence is not kept.survey.evidence:
-            kept.survey = kept.survey.followed(count, epoch_seconds(self._clock))
-            self.edition += 1
-        return count.holds(self._clock.monotonic())
-
-    def _is_outdated_by_edit(self, kept: _Kept) -> bool:
-        """Return whether an operator has just deleted a host that blocks, or taken a reported service from a host.
-
-        Logins are no edits.
-        """
-        state = self._log.state
-        if state.edits is kept.edits:
-            return False
-        kept.edits = state.edits
-        if any(each.host_id and not state.acl.host(each.host_id) for each in kept.survey.evidence.blockers):
-            return True
-        served = ((host_id, service) for host_id, reports in self._reports.items() for service, _ in reports)
-        return any(lacks_service(state, service, Holder(Kind.HOST, host_id)) for host_id, service in served)
-
-    def _note_contacts(self, arrived: Iterable[Receipt | Reported]) -> None:
+    def _note_contacts(self) -> None:
+        """Read the records since the census. Otherwise a host that has just joined a large fleet would seem to have no leaf."""
         now = epoch_seconds(self._clock)
+        arrived = self._receipts.after(self._noted)
+        self._noted = self._receipts.number
         for each in arrived:
             if host_id := read_holder(each.holder).host_id:
                 at = each.seen_at if isinstance(each, Reported) else int(each.at)
@@ -292,10 +251,12 @@ class Surveyor:
                 if isinstance(each, Reported):
                     _note_report(self._reports.setdefault(host_id, {}), each)
 
-    async def _take(self) -> _Kept:
-        self.taken += 1
-        receipts, state, occasion = self._receipts, self._log.state, self._occasion()
-        census, goal = await receipts.census(state, always=True), Goal.of_today(state)
+    async def _survey_of(self, latest: KeptCensus) -> Survey:
+        """Judge a census, unless the kept survey has done that."""
+        if self._kept and self._kept.serial == latest.serial:
+            return self._kept.survey
+        receipts, state, census = self._receipts, latest.state, latest.census
+        goal = Goal.of_today(state)
         leaves = await in_turns(self._clock, receipts.counting_reissued(state))
         at = epoch_seconds(self._clock)
         waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN else None
@@ -303,16 +264,12 @@ class Surveyor:
         evidence = await in_turns(self._clock, weighing(state, census, goal, timing))
         found = await in_turns(self._clock, risks(state, census.holdings, evidence.findings, goal, timing))
         survey = Survey(replace(census, holdings=[]), evidence, timing, found, leaves)
-        watched = await in_turns(self._clock, watched_accounts(census, evidence))
         self._contacts, self._reports = await in_turns(self._clock, _by_host(census.holdings))
+        self._noted = census.number
         self.edition += not (self._kept and self._kept.survey.says_the_same(survey))
-        lasts = _lasts(survey, len(census.holdings))
-        count = RunningCount(
-            state, census, evidence, goal, timing, watched=watched, now=self._clock.monotonic(), lasts=lasts
-        )
         roots = _roots(state, self._log.leadership)
-        self._kept = _Kept(survey, count, self.taken, occasion, roots, census.number, state.edits, count.has_followers)
-        return self._kept
+        self._kept = _Kept(survey, goal, latest.serial, roots, census.pause, _lasts(survey))
+        return survey
 
 
 def _by_host(holdings: Iterable[Holding]) -> Steps[tuple[dict[str, int], dict[str, _Reports]]]:
@@ -335,10 +292,6 @@ def _note_report(known: _Reports, report: Reported) -> None:
         known[key] = report
 
 
-def _is_under_way(count: RunningCount) -> bool:
-    return count.has_followers and not count.has_news
-
-
 def _roots(state: CAState, _leadership: Leadership) -> object:
     return state.roots_index, state.restored_index
 
@@ -352,13 +305,13 @@ def _since_last_change(state: CAState, now: int) -> int | None:
     return next((abs(now - each.at) for each in state.requests.values() if each.index == state.roots_index), None)
 
 
-def _lasts(survey: Survey, holders: int) -> float:
+def _lasts(survey: Survey) -> float:
+    """Return the seconds in which time alone changes no finding."""
     timing, census = survey.timing, survey.census
+    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
+        return 0.0
     if survey.evidence.findings and any(each.delivered_at + PROJECTION > timing.now for each in census.pods):
         return 0.0  # a kubelet is writing a new leaf, and no receipt tells when it has
-    lasts = LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS
     if census.unknown or census.unlisted:
-        lasts = LASTS_IN_DOUBT
-    if survey.evidence.moving or timing.is_early:  # after a rotation, or the start of this server
-        return min(lasts, lasts_in_change(holders, timing))
-    return lasts
+        return LASTS_IN_DOUBT
+    return LASTS_WITH_FINDINGS if survey.evidence.findings or census.behind else LASTS

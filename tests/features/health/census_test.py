@@ -7,6 +7,7 @@ import pytest
 
 from caserver.health.ready_codes import GRACE
 from caserver.server.daemon.supervision import Supervisor
+from caserver.server.holders.census_keeper import CensusKeeper
 from caserver.server.node.survey import REFRESH, Surveyor
 from tests.features.health.site import site_of
 from tests.testkit.api.acl_world import get, put
@@ -133,15 +134,12 @@ async def test_a_census_that_fails_ends_the_former_survey_but_not_the_server():
 async def surveying(site, before_census):
     node = site.world.node
 
-    class Interrupted:
-        def __getattr__(self, name):
-            return getattr(node.receipts, name)
+    async def census(state, *, always):
+        await before_census()
+        return await node.receipts.census(state, always=always)
 
-        async def census(self, state, *, always):
-            await before_census()
-            return await node.receipts.census(state, always=always)
-
-    surveyor = Surveyor(node.log, Interrupted(), node.clock)
+    censuses = CensusKeeper(node.log, census=census, records=node.receipts, clock=node.clock)
+    surveyor = Surveyor(node.log, node.receipts, censuses, node.clock)
     async with Supervisor().running("survey", surveyor.run):
         await settle()
         yield surveyor

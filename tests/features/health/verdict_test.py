@@ -171,10 +171,10 @@ async def test_every_signal_learns_of_a_holder_that_would_block_a_revocation(sit
     assert await site.agreed() == {"RevocationBlocked": "warning"}
 
 
-async def test_status_needs_three_requests_and_no_census(site):
+async def test_status_needs_three_requests_and_no_second_census(site):
     await site.world.clock.advance(100)
     await site.fleet.agent("web-1")
-    await site.checks()
+    await site.run("status")
     node = site.world.node
     censuses = node.surveyor.taken
     node.requests.clear()

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-from datetime import datetime
 
 import pytest
 
@@ -147,32 +146,12 @@ async def test_a_blocking_query_ends_with_a_failure_but_not_with_a_healthy_repor
     asked = await waiting(fleet.world, f"{STATUS}?index={index}&wait=60s&token={MASTER}")
     await agent.report()
     await fleet.world.clock.advance(20)
-    assert (asked.done(), await surveys(fleet)) == (False, 1)
+    assert not asked.done()
 
     await agent.report(Obstacle="NotLoaded")
     await fleet.world.clock.advance(1)
 
     assert status_line(read(await asked)).endswith("failing: web on host web-1 (NotLoaded)")
-
-
-@pytest.mark.slow
-async def test_renewals_logins_and_new_hosts_cause_no_census(fleet):
-    agent = await fleet.agent("web-1")
-    await rotate(fleet)
-    await fleet.pass_time(SETTLED)
-    await fleet.pass_time(SETTLED)
-    before = await surveys(fleet)
-
-    for number in range(20):
-        await fleet.world.clock.advance(15)
-        await fleet.agent(f"db-{number}", "db")
-        await agent.renew()
-        await agent.follow()
-        for path in (STATUS, "/v1/connect/ca/leaves", "/v1/acl/hosts/status"):
-            found = read(await get(fleet.world, f"{path}?search=web"))
-
-    assert await surveys(fleet) == before
-    assert datetime.fromisoformat(found["Hosts"][0]["LastContact"]) == fleet.world.clock.now()
 
 
 @pytest.mark.slow
@@ -192,7 +171,19 @@ async def test_a_stopped_host_causes_a_census_a_minute_and_leaves_with_its_delet
 
 
 @pytest.mark.slow
-async def test_in_a_large_fleet_news_cause_a_census_only_now_and_then(fleet):
+async def test_a_host_that_joins_a_large_fleet_shows_its_leaf_before_the_next_census(fleet):
+    for number, leaf in enumerate(record_leaves(fleet.world, *["db"] * 4000)):
+        fleet.world.node.receipts.note(leaf, f"address {number}")
+    before = await surveys(fleet)
+
+    await fleet.agent("web-1")
+
+    (host,) = read(await get(fleet.world, "/v1/acl/hosts"))
+    assert (host["Confirmed"], host.get("LacksLeaf", False), await surveys(fleet)) == (["web"], False, before)
+
+
+@pytest.mark.slow
+async def test_in_a_large_fleet_a_report_causes_a_census_only_now_and_then(fleet):
     agent = await fleet.agent("web-1")
     for number, leaf in enumerate(record_leaves(fleet.world, *["db"] * 4000)):
         fleet.world.node.receipts.note(leaf, f"address {number}")

@@ -1,4 +1,4 @@
-"""In a large fleet, reports replace most censuses, and only a census permits a step."""
+"""In a large fleet, all readers share a census during its pause, and only a fresh census permits a step."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -7,13 +7,13 @@ import pytest
 
 from caserver.pki.certificates import describe
 from caserver.pki.effect_report import tag_of_id
-from caserver.server.authority.rotation.revocation_counts import Counts
 from caserver.server.authority.rotation.revocation_progress import Move
 from caserver.server.authority.rotation.revocation_reports import Observer
 from caserver.server.daemon.supervision import Supervisor
+from caserver.server.holders.census_keeper import PAUSES_AT_REST, CensusKeeper
 from caserver.server.holders.reported import GRACE
-from caserver.server.node.survey import UNREAD_FOR
-from tests.testkit.api.acl_world import get, put
+from caserver.server.node.survey import UNREAD_FOR, Surveyor
+from tests.testkit.api.acl_world import put
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import REPORT, read
 from tests.testkit.rigs.receipts import record_leaves
@@ -22,9 +22,9 @@ from tests.testkit.waiting import HANG_LIMIT
 pytestmark = pytest.mark.slow
 
 SERVICES = 100  # of one agent; a report has at most so many
-AGENTS = 8
+AGENTS = 20
 HOLDERS = SERVICES * AGENTS
-LASTS = 8  # seconds for which a count of so many holders lasts
+PAUSE = 1  # second for which a census of so many holders lasts
 REPORTER = "c" * 16
 
 
@@ -38,10 +38,12 @@ class Crowd:
         self.censuses = 0
         self.before_census = None
         node = fleet.world.node
-        counts = Counts(node.log, census=self._census, records=node.receipts, clock=node.clock)
+        censuses = CensusKeeper(node.log, census=self._census, records=node.receipts, clock=node.clock)
+        self.surveyor = Surveyor(node.log, node.receipts, censuses, node.clock)
         self._observer = Observer(
             node.log,
-            counts=counts,
+            census=self._census,
+            censuses=censuses,
             reissued=node.receipts.reissued,
             pod_leaves=node.receipts.pod_leaves,
             gate=node.gate,
@@ -103,30 +105,28 @@ async def revoking():
         yield crowd
 
 
-async def test_each_step_needs_one_census_however_often_the_leader_looks():
+async def test_the_leader_and_the_signals_share_one_census_in_each_pause():
     async with revoking() as crowd:
-        for step, move in (("shorten", Move.SHORTEN), ("withdraw", Move.WITHDRAW)):
-            before = crowd.censuses
-            for number in range(AGENTS):
-                look = await crowd.look()
-                assert (look.move, look.report.holders_behind >= HOLDERS - number * SERVICES) == (Move.WAIT, True)
-                assert look.report.confirmations.confirmed + look.report.holders_behind == HOLDERS + 1
-                await crowd.follow(number)
-            assert crowd.censuses == before
+        await crowd.follow(0)
+        look, survey = await crowd.look(), await crowd.surveyor.current(exact=True)
+        assert (look.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (HOLDERS, HOLDERS, 1)
 
-            assert ((await crowd.look(force=True)).move, crowd.censuses) == (move, before + 1)
+        crowd.fleet.world.clock.jump(PAUSE)
+        survey, look = await crowd.surveyor.current(exact=True), await crowd.look()
 
-            read(await crowd.fleet.ask({"step": step, "force": ""}))
+        left = HOLDERS - SERVICES
+        assert (look.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (left, left, 2)
 
 
-async def test_a_count_that_has_missed_a_failure_permits_no_step():
+async def test_a_kept_census_that_has_missed_a_failure_permits_no_step():
     async with revoking() as crowd:
-        await crowd.fleet.world.clock.advance(LASTS - 1)
         await crowd.follow(*range(AGENTS))
+        crowd.fleet.world.clock.jump(QUIET)
+        assert (await crowd.look()).move is Move.SHORTEN
 
         shown = await crowd.look(is_read=True)
         assert (shown.report.holders_behind, shown.move, shown.report.may_withdraw) == (0, Move.WAIT, False)
-        assert crowd.censuses == 1
+        assert crowd.censuses == 2
 
         async def fall_back():  # as if the report had reached only another server
             await crowd.fleet.holders[1].report(Roots=[], Path=[], Obstacle="CommandFailed")
@@ -137,45 +137,40 @@ async def test_a_count_that_has_missed_a_failure_permits_no_step():
         assert (look.move, look.report.holders_behind) == (Move.WAIT, 1)
 
 
-async def test_a_reported_failure_shows_at_once():
+async def test_a_reported_failure_shows_after_the_pause():
     async with revoking() as crowd:
         await crowd.follow(0, obstacle="CommandFailed")
+        crowd.fleet.world.clock.jump(PAUSE)
 
         assert (await crowd.look()).report.details.blockers.total == SERVICES
 
 
-async def test_readers_see_the_progress_while_a_slow_census_runs():
+async def test_readers_do_not_wait_for_a_slow_census():
+    async with led_fleet(dev=False, leader="n2") as fleet:
+        await fleet.checked("stolen")
+        await fleet.checked("slow")
+        await fleet.finish(host="stolen")
+        await fleet.world.clock.advance(1)
+        hangs = asyncio.Event()
+
+        class Hanging:
+            node = fleet.world.node
+
+            async def execute(self, *_):
+                hangs.set()
+                await asyncio.Event().wait()
+
+        fleet.world.hop.servers["n1"] = Hanging()
+        await fleet.world.clock.advance(0.9)  # a census waits a second for that server
+        await hangs.wait()
+
+        assert (await asyncio.wait_for(fleet.status(), HANG_LIMIT))["HoldersBehind"] == 1
+        await fleet.world.clock.advance(1)
+
+
+async def test_force_does_not_wait_for_a_kept_census_of_holders_that_have_become_silent():
     async with revoking() as crowd:
-        await crowd.fleet.world.clock.advance(LASTS)
-        may_end = asyncio.Event()
-        crowd.before_census = may_end.wait
-        counting = asyncio.ensure_future(crowd.look())
-        await crowd.follow(0)
-
-        shown = await asyncio.wait_for(crowd.look(is_read=True), HANG_LIMIT)
-
-        may_end.set()
-        await counting
-        assert (shown.report.holders_behind, crowd.censuses) == (HOLDERS - SERVICES, 2)
-
-
-async def test_a_count_ends_after_its_time_and_after_an_election():
-    async with revoking() as crowd:
-        world = crowd.fleet.world
-        taken = []
-        for seconds in (LASTS - 1, 1):
-            await world.clock.advance(seconds)
-            await crowd.look()
-            taken.append(crowd.censuses)
-        world.leader_log.become_leader()
-        await crowd.look()
-
-        assert [*taken, crowd.censuses] == [1, 2, 3]
-
-
-async def test_force_does_not_wait_for_the_count_of_holders_that_have_become_silent():
-    async with revoking() as crowd:
-        await crowd.fleet.world.clock.advance(2 * GRACE)
+        await crowd.fleet.world.clock.advance(QUIET + GRACE)
         assert ((await crowd.look()).move, crowd.censuses) == (Move.WAIT, 2)
         assert ((await crowd.look()).move, crowd.censuses) == (Move.WAIT, 2)
 
@@ -193,58 +188,44 @@ async def test_the_leader_finishes_when_the_last_agent_has_followed_each_step():
             assert (status["Step"], status["HoldersBehind"], names(status["Blockers"])) == (step, SERVICES, [])
 
             await crowd.follow(0)
-            await fleet.world.clock.advance(1)
+            await fleet.world.clock.advance(2 * PAUSE)
 
         status = await fleet.status()
         assert (status["RootIDs"], status["Verified"]) == ([], HOLDERS + 1)
 
 
-async def test_the_signals_follow_a_rotation_without_a_census():
+async def test_only_a_fresh_census_tells_an_exact_reader_that_all_have_moved():
     async with crowded() as crowd:
-        world = crowd.fleet.world
-        surveyor = world.node.surveyor
-        read(await put(world, "/v1/connect/ca/rotate"))
-        await crowd.follow()
-        window = (await crowd.fleet.survey())["ReissueSeconds"]
-        before = surveyor.taken, surveyor.edition
-
-        await crowd.follow(0, 1)
-        await world.clock.advance(3)
-        holders = await crowd.fleet.survey()
-        rotation = read(await get(world, "/v1/connect/ca/status"))["Rotation"]
-
-        assert (holders["HoldersBehind"], holders["Confirmed"]) == (HOLDERS - 2 * SERVICES + 1, 2 * SERVICES + 1)
-        assert (holders["ReissueSeconds"], rotation["Moved"]) == (window - 3, 2 * SERVICES)
-        assert (surveyor.taken, surveyor.edition) == (before[0], before[1] + 1)
-
-        await crowd.follow(2, obstacle="WriteFailed")
-
-        assert (await crowd.fleet.survey())["Failing"] == SERVICES
-
-
-async def test_only_a_census_says_that_all_have_moved():
-    async with crowded() as crowd:
-        world = crowd.fleet.world
-        read(await put(world, "/v1/connect/ca/rotate"))
+        read(await put(crowd.fleet.world, "/v1/connect/ca/rotate"))
         await crowd.fleet.holders[0].follow()
-        await crowd.follow(*range(1, AGENTS))
-        await crowd.fleet.survey()
-        before = world.node.surveyor.taken
-
-        await crowd.follow(0)
-        rotation = read(await get(world, "/v1/connect/ca/status"))["Rotation"]
-
-        assert (rotation["Moved"], world.node.surveyor.taken) == (rotation["Services"], before + 1)
-
-
-async def test_only_a_census_starts_the_settle_time():
-    async with crowded() as crowd:
-        await crowd.fleet.finish(host="stolen", settle="20s")
-        await crowd.follow()
-        await crowd.look()
         await crowd.follow(*range(AGENTS))
+        assert (await crowd.fleet.survey())["HoldersBehind"] == 0
+
+        await crowd.fleet.holders[1].report(Roots=[], Path=[], Obstacle="CommandFailed")
+
+        assert (await crowd.fleet.survey())["HoldersBehind"] == 1
+
+
+async def test_steady_reports_rarely_cause_a_census_at_rest():
+    async with crowded() as crowd:
+        clock = crowd.fleet.world.clock
+        await crowd.fleet.pass_time(QUIET)
+        for _ in range(2 * PAUSES_AT_REST * PAUSE):
+            await crowd.follow(0)
+            await crowd.surveyor.current()
+            clock.jump(1)
+
+        assert crowd.censuses == 2
+
+
+async def test_only_a_fresh_census_starts_the_settle_time():
+    async with crowded() as crowd:
+        clock = crowd.fleet.world.clock
+        await crowd.fleet.finish(host="stolen", settle="20s")
+        await crowd.follow(*range(AGENTS))
+        await crowd.surveyor.current()
         await crowd.look(is_read=True)
-        crowd.fleet.world.clock.jump(5)
+        clock.jump(5)
 
         waits = (await crowd.look()).report.details.waits
 
@@ -254,6 +235,7 @@ async def test_only_a_census_starts_the_settle_time():
 async def test_a_caller_that_takes_the_steps_always_reads_that_it_may_go_on():
     async with revoking() as crowd:
         await crowd.follow(*range(AGENTS))
+        await crowd.fleet.world.clock.advance(QUIET)
 
         for _ in range(4):
             await crowd.fleet.world.clock.advance(2)
@@ -264,20 +246,21 @@ async def test_the_background_counts_a_large_fleet_only_while_somebody_reads_the
     async with crowded() as crowd, Supervisor().running("survey", crowd.fleet.world.node.surveyor.run):
         world = crowd.fleet.world
         surveyor = world.node.surveyor
+        round_time = PAUSES_AT_REST * PAUSE + 1
 
         async def censuses_after(obstacle):
             before = surveyor.taken
             await crowd.follow(0, obstacle=obstacle)
-            await world.clock.advance(5)
+            await world.clock.advance(round_time)
             return surveyor.taken - before
 
-        await world.clock.advance(5)
+        await world.clock.advance(round_time)
         assert await censuses_after("WriteFailed") == 0
         assert len((await surveyor.latest()).failing) == SERVICES
         await world.clock.advance(QUIET)
         assert await censuses_after("") == 1
 
         world.clock.jump(UNREAD_FOR)
-        await world.clock.advance(5)
+        await world.clock.advance(round_time)
 
         assert await censuses_after("WriteFailed") == 0

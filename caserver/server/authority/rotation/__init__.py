@@ -16,6 +16,6 @@ Begin with ``rotation``, or with ``revocation``.
 * ``cross_signers``: which further roots must go with a root.
   ``repetitions``: tells a repeated ``revoke`` from a new theft.
 * ``revocation_progress``: whether to wait or take the next step.
-  ``revocation_reports``: its timers, and what operators see. ``revocation_counts``: when that needs a census.
+  ``revocation_reports``: its timers, and what operators see.
 * ``revocation_time``: estimates the duration. ``dismissals``: stops the wait for holders that are gone.
 """

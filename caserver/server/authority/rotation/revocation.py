@@ -44,15 +44,14 @@ from caserver.server.authority.machines.revoking import bar_steps
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import keep_stranded, removal_step
 from caserver.server.authority.rotation.repetitions import as_repetition, expectation, is_repetition
-from caserver.server.authority.rotation.revocation_counts import Counts, occasion_of
 from caserver.server.authority.rotation.revocation_progress import Move
-from caserver.server.authority.rotation.revocation_reports import Look, Observer
+from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, OwnWrite, Write
 from caserver.server.holders.census import TakeCensus
+from caserver.server.holders.census_keeper import CensusKeeper
 from caserver.server.holders.exemptions import to_skip
 from caserver.server.holders.pods import PodLeaves
-from caserver.server.holders.records import Records
 from caserver.server.holders.reissue import urgent_window
 from caserver.server.holders.reported import RevocationStep
 from caserver.server.operations.ca import (
@@ -112,7 +111,7 @@ class Revocations:
         take: TakeStep,
         rotation: Rotation,
         census: TakeCensus,
-        records: Records,
+        censuses: CensusKeeper,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         gate: Gate,
@@ -125,8 +124,10 @@ class Revocations:
         self._take = take
         self._rotation = rotation
         self._census = census
-        counts = Counts(log, census=census, records=records, clock=clock)
-        self._observer = Observer(log, counts=counts, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock)
+        self._censuses = censuses
+        self._observer = Observer(
+            log, census=census, censuses=censuses, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock
+        )
         self._gate = gate
         self._tokens = tokens
         self._guard = guard
@@ -200,9 +201,12 @@ class Revocations:
 
     async def _recent_look(self) -> Look:
         look = self._kept_look()
+        # A caller that takes the steps waits for ``may_withdraw``, which needs a fresh census.
+        is_read = _needs_no_caller(self._log.state, self._log.leadership)
+        if look and is_read and self._censuses.is_counting:  # on a busy leader, a census takes many seconds
+            return look
         if look is None or self._clock.monotonic() - look.at > 2 * self._pause():
-            # A caller that takes the steps waits for ``may_withdraw``, which needs a census.
-            return await self._look(Revoke(None), is_read=_needs_no_caller(self._log.state, self._log.leadership))
+            return await self._look(Revoke(None), is_read=is_read)
         return look
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:

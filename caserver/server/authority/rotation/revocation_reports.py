@@ -11,20 +11,21 @@ from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.long_work import in_turns
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.server.acl.gate import Gate
 from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
-from caserver.server.authority.rotation.revocation_counts import Counts, occasion_of
 from caserver.server.authority.rotation.revocation_progress import Move, Verdict, is_too_early, judge, next_move
-from caserver.server.holders.census import Census
-from caserver.server.holders.evidence import Evidence, Timing
+from caserver.server.holders.census import Census, TakeCensus
+from caserver.server.holders.census_keeper import CensusKeeper, KeptCensus
+from caserver.server.holders.evidence import Evidence, Timing, weighing
 from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.pods import OLD_ROOTS, PodLeaves
 from caserver.server.holders.reissue import urgent_window
-from caserver.server.holders.reported import records_presence, takes_reports
+from caserver.server.holders.reported import Goal, records_presence, takes_reports
 from caserver.server.operations.ca import Confirmations, RevocationReport
 from caserver.server.operations.revocation import Details, Wait
 from caserver.server.replication.log import Log
@@ -32,7 +33,19 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import deliveries, is_held, job_of
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
-_RUNNING_SHARE = 0.2  # of the pause between two censuses; a look without one costs far less
+
+def occasion_of(state: CAState) -> object:
+    """Select the parts of the state whose change outdates a look."""
+    return state.roots_index, state.revocation, state.dismissed
+
+
+class _Weighed(Struct, frozen=True):
+    """A census, and its evidence for the present step."""
+
+    census: Census
+    evidence: Evidence
+    is_fresh: bool  # the census began after the request for it
+    pause: float  # seconds until the next census is due
 
 
 class Look(Struct, frozen=True):
@@ -52,15 +65,17 @@ class Observer:
         self,
         log: Log,
         *,
-        counts: Counts,
+        census: TakeCensus,
+        censuses: CensusKeeper,
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         gate: Gate,
         clock: Clock,
     ) -> None:
-        """``reissued`` is the number of leaves that a rotation replaces."""
+        """``census`` counts for a plan. ``reissued`` is the number of leaves that a rotation replaces."""
         self._log = log
-        self._counts = counts
+        self._census = census
+        self._censuses = censuses
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._gate = gate
@@ -69,6 +84,7 @@ class Observer:
         self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
         self._calm_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
         self._leaves: tuple[object, int] = None, 0  # see ``_window``
+        self._evidence: tuple[object, Evidence] | None = None  # see ``_weigh_kept``
 
     async def look(
         self, state: CAState, *, force: bool = False, delivered: Sequence[str] = (), is_read: bool = False
@@ -91,26 +107,26 @@ class Observer:
         def suffices(evidence: Evidence) -> bool:
             return is_read or has_ended or is_too_early(evidence, force=force)
 
-        counted, is_census = await self._counts.count(state, going, timing, suffices=suffices)
+        weighed = await self._weigh(state, going, timing, suffices=suffices)
         if has_ended:
-            self._counts.forget()
-        census = counted.census
+            self._evidence = None  # frees its memory
+        census = weighed.census
         has_reports = takes_reports(state, self._log.leadership)
         verdict = judge(
             state,
             census,
-            counted.count.evidence,
+            weighed.evidence,
             going,
             timing,
             delivered=_delivered(state, delivered, is_moot=has_ended or not has_reports),
         )
-        calm_for = self._calm_for(state, verdict, force=force, may_start=is_census)
+        calm_for = self._calm_for(state, verdict, force=force, may_start=weighed.is_fresh)
         move, waits = next_move(verdict, job_of(state), calm_for, force=force)
         # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
         is_ahead = bool(plans.root_changes(state, gone))
         if is_ahead or has_ended:
             waits = []
-        if is_ahead or has_ended or not is_census:  # a running count may have missed a holder
+        if is_ahead or has_ended or not weighed.is_fresh:  # a kept census may have missed a holder
             move = Move.WAIT
 
         report = _with_holders(report, verdict, waits, now, has_reports=has_reports)
@@ -119,8 +135,32 @@ class Observer:
             may_withdraw=has_ended or move is not Move.WAIT,
             details=report.details and _details(report.details, verdict, census, waits, is_ahead=is_ahead),
         )
-        pause = counted.count.pause * (_RUNNING_SHARE if is_too_early(counted.count.evidence, force=False) else 1)
-        return Look(report, move, pause, occasion_of(state), self._clock.monotonic())
+        return Look(report, move, weighed.pause, occasion_of(state), self._clock.monotonic())
+
+    async def _weigh(
+        self, state: CAState, going: Sequence[RootID], timing: Timing, *, suffices: Callable[[Evidence], bool]
+    ) -> _Weighed:
+        """Judge the holders by the kept census if its evidence ``suffices``, and otherwise by a fresh one."""
+        if occasion_of(state) != occasion_of(self._log.state):  # a plan
+            census = await self._census(state, always=True)
+            return _Weighed(census, await self._evidence_of(state, census, going, timing), True, census.pause)
+        since = self._censuses.taken
+        weighed = await self._weigh_kept(await self._censuses.recent(since), since, going, timing)
+        if weighed.is_fresh or suffices(weighed.evidence):
+            return weighed
+        del weighed  # its census would stay in memory beside the next one
+        return await self._weigh_kept(await self._censuses.fresh(since), since, going, timing)
+
+    async def _weigh_kept(self, kept: KeptCensus, since: int, going: Sequence[RootID], timing: Timing) -> _Weighed:
+        """Judge each census only once, because that takes about as long as the census."""
+        key = kept.serial, going
+        if self._evidence is None or self._evidence[0] != key:
+            self._evidence = key, await self._evidence_of(kept.state, kept.census, going, timing)
+        pause = kept.ended_at + kept.census.pause - self._clock.monotonic()
+        return _Weighed(kept.census, self._evidence[1], kept.serial > since, max(0.0, pause))
+
+    async def _evidence_of(self, state: CAState, census: Census, going: Sequence[RootID], timing: Timing) -> Evidence:
+        return await in_turns(self._clock, weighing(state, census, Goal.without(state, going), timing, going=going))
 
     def waited(self) -> float:
         """Return the seconds that holders have had for the present step under this leader."""
@@ -140,8 +180,7 @@ class Observer:
     def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool, may_start: bool) -> float:
         """Return the seconds since a holder was last awaited.
 
-        Only a census starts that time. Neither that of a plan nor an outdated one does, nor the rare ones before the leader has
-        a job.
+        Only a fresh census starts that time. The census of a plan does not, nor do the rare ones before the leader has a job.
         """
         if job_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
             return 0.0
