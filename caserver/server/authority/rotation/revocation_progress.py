@@ -2,7 +2,7 @@
 
 Some holders cannot confirm a step, so they get a fixed time after the rotation. That time is at least 30 seconds if there
 is a partner or a holder that cannot report, or if an honest machine may not be known yet, as after a restore. It is 75
-seconds if programs poll the SPIFFE bundle.
+seconds if programs poll the SPIFFE bundle. ``fixed_waits`` is the only table of these times; the forecast asks it, too.
 """
 
 from __future__ import annotations
@@ -23,10 +23,11 @@ from caserver.server.holders.presence import Presence
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, RevocationStep
 from caserver.server.operations.revocation import Cause, Wait
+from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.edits import Edits
 from caserver.server.state.stored.holders import RevocationJob
 from caserver.server.state.stored.model import CAState, RootID, Stolen
-from caserver.server.state.views.partner_views import POLLED_WITHIN, polling_time
+from caserver.server.state.views.partner_views import POLLED_WITHIN, may_trust, polling_time
 
 _NAMED_MAX = 5  # services with unknown holders
 _LOADED = {
@@ -46,6 +47,15 @@ class Move(Enum):
 
 
 _AFTER = {RevocationStep.ROTATE: Move.SHORTEN, RevocationStep.SHORTEN: Move.WITHDRAW, RevocationStep.WITHDRAW: Move.END}
+
+
+class FixedWait(Struct, frozen=True):
+    """A time that holders get after the rotation, because they may confirm nothing."""
+
+    cause: Cause
+    seconds: int  # that are left
+    subject: str  # the forecast says "30 s for SUBJECT"; empty for the reissue, which it names anyway
+    text: str  # for a revocation under way
 
 
 class Verdict(Struct, frozen=True):
@@ -112,7 +122,7 @@ def judge(
     is_withdrawn = goal.step is RevocationStep.WITHDRAW
     timers = [
         _reconnection(census, evidence),
-        *(() if is_withdrawn else _fixed_times(state, census, evidence, going, timing, goal.step)),
+        *(() if is_withdrawn else _running_waits(state, census, evidence, going, timing, goal.step)),
     ]
     return Verdict(
         step=goal.step,
@@ -131,33 +141,57 @@ def _reconnection(census: Census, evidence: Evidence) -> Wait:
     return Wait(Cause.RECONNECTING, ceil(seconds), "agents get time to reconnect after a change among the servers")
 
 
-def _fixed_times(
+def _running_waits(
     state: CAState, census: Census, evidence: Evidence, going: Sequence[RootID], timing: Timing, step: RevocationStep
 ) -> Iterator[Wait]:
+    """Yield the fixed waits of the revocation in ``state``. The reissue matters only while a holder may still order a leaf."""
     rotated_at = state.active_root.activated_at if state.active_root else 0
-    routine = max(RENEW_WINDOW_MIN, timing.window)
     stolen = state.revocation.stolen if state.revocation else ()
+    # A skipped agent that runs after all calls within the reissue.
+    may_order = any(step is RevocationStep.ROTATE or finding.is_skipped for finding in evidence.behind)
+    for wait in fixed_waits(state, census, evidence, going, timing, rotated_at=rotated_at, stolen=stolen):
+        if may_order or wait.cause is not Cause.REISSUE:
+            yield Wait(wait.cause, wait.seconds, wait.text)
 
-    def after(began: int, seconds: float) -> int:
+
+def fixed_waits(
+    state: CAState,
+    census: Census,
+    evidence: Evidence,
+    going: Sequence[RootID],
+    timing: Timing,
+    *,
+    rotated_at: int,
+    stolen: Sequence[Stolen],
+) -> Iterator[FixedWait]:
+    """Yield the waits after a real or planned rotation. ``evidence`` includes the partners.
+
+    Example: a program has fetched the SPIFFE bundle, and the rotation was 20 seconds ago. The chains stay long for another
+    55 seconds. Otherwise that program could refuse the new leaves before its next poll.
+    """
+    routine = max(RENEW_WINDOW_MIN, timing.window)
+
+    def left(seconds: float, began: int = rotated_at) -> int:
         is_plausible = began <= timing.now + seconds  # otherwise a clock was wrong
         return ceil(max(0, began + seconds - timing.now)) if is_plausible else 0
 
-    yield Wait(Cause.PARTNERS, after(rotated_at, polling_time(state)), "partners fetch our bundle, and confirm nothing")
+    text = "partners fetch our bundle, and confirm nothing"
+    yield FixedWait(Cause.PARTNERS, left(polling_time(state)), "partners", text)
     if census.is_bundle_read or evidence.serves_bundle:
-        yield Wait(
-            Cause.READERS, after(rotated_at, POLLED_WITHIN), "a program reads our SPIFFE bundle, and confirms nothing"
-        )
+        text = "a program reads our SPIFFE bundle, and confirms nothing"
+        yield FixedWait(Cause.READERS, left(POLLED_WITHIN), "readers of the bundle endpoint", text)
     if unseen := unseen_holders(census, evidence, going, stolen):
-        yield Wait(Cause.UNSEEN, after(rotated_at, routine), f"there is a fixed time for {unseen}")
-    if deleted_at := min(rotated_at, last_deletion(state, census, going, stolen, timing.now)):
+        subject = "partners" if any(map(may_trust, partners_of(state))) else unseen
+        yield FixedWait(Cause.UNSEEN, left(routine), subject, f"there is a fixed time for {unseen}")
+    if deleted_at := min(rotated_at, _last_deletion(state, census, going, stolen, timing.now)):
         text = "a host or token was just deleted, and its machine may return with a new one"
-        yield Wait(Cause.DELETION, after(deleted_at, routine), text)
-    # A skipped agent that runs after all calls within this time.
-    if any(step is RevocationStep.ROTATE or finding.is_skipped for finding in evidence.behind):
-        yield Wait(Cause.REISSUE, after(rotated_at, timing.window), "holders order their new leaves in turn")
+        yield FixedWait(
+            Cause.DELETION, left(routine, deleted_at), "unknown holders (a host or token was deleted)", text
+        )
+    yield FixedWait(Cause.REISSUE, left(timing.window), "", "holders order their new leaves in turn")
 
 
-def last_deletion(state: CAState, census: Census, going: Sequence[RootID], stolen: Sequence[Stolen], now: int) -> int:
+def _last_deletion(state: CAState, census: Census, going: Sequence[RootID], stolen: Sequence[Stolen], now: int) -> int:
     """Return when an honest holder under these roots was last deleted; 0 if none was.
 
     Its machine may have got a new token, and counts as deleted until it calls. Below level 4, the state has no such time.

@@ -1,24 +1,24 @@
 """Foresees the waits of a revocation that would begin now, if all holders follow. Pure functions.
 
-``revocation_progress`` decides on the real waits; a test compares the two.
-
-The estimate lacks the spreads of the commands of hosts, and takes the default of ``secret_delay``, because
- the servers do not know those settings in advance.
+The fixed waits come from ``revocation_progress.fixed_waits``, for a rotation at this moment. The estimate lacks the spreads of
+the commands of hosts, and takes the default of ``secret_delay``, because the servers do not know those settings in advance.
 """
 
 from __future__ import annotations
 
 from math import ceil
+from operator import itemgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
 
 from caserver.common.pod_times import SECRET_DELAY
 from caserver.server.authority.rotation.revocation_plan import roots_to_revoke
-from caserver.server.authority.rotation.revocation_progress import last_deletion, unseen_holders
+from caserver.server.authority.rotation.revocation_progress import fixed_waits
 from caserver.server.holders.census import Census
-from caserver.server.holders.evidence import Evidence
+from caserver.server.holders.evidence import Evidence, Timing, add_partners
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN, SIGNED_MAX, URGENT_SHARE, urgent_window
+from caserver.server.holders.reported import Goal
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.stored.model import CAState, Stolen
 from caserver.server.state.views.leaf_contents import settings_of
@@ -28,7 +28,6 @@ from caserver.server.state.views.partner_views import (
     confirmed_by,
     may_poll,
     may_trust,
-    polling_time,
 )
 
 SLOW = 60  # seconds for new leaves above which a higher signing limit is advised
@@ -55,27 +54,26 @@ def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: 
     if active is None or active.id not in going:
         return None
     window, partners = urgent_window(state, leaves), [*filter(may_trust, partners_of(state))]
-    evidence = _without_one_host(evidence)
-    unseen = unseen_holders(census, evidence, going, ())
-    since_deletion = abs(now - last_deletion(state, census, going, (), now))
-    waits = {
-        "": window,
-        "partners": max(polling_time(state), RENEW_WINDOW_MIN if partners else 0),
-        **({unseen: RENEW_WINDOW_MIN} if unseen else {}),
-        "unknown holders (a host or token was deleted)": RENEW_WINDOW_MIN - since_deletion,
-        "readers of the bundle endpoint": POLLED_WITHIN if census.is_bundle_read or evidence.serves_bundle else 0,
-        "pods, unless you restart them": max([0, *(each.renewed_by - now for each in census.pods)]),
-    }
-    waits_for = max(waits, key=waits.__getitem__)
+    timing = Timing(now, window, age=0, waited=0)
+    evidence = _planned(state, evidence, timing)
+    fixed = fixed_waits(state, census, evidence, going, timing, rotated_at=now, stolen=())
+    pods = max([0, *(each.renewed_by - now for each in census.pods)])
+    # Among equal waits, the first one wins.
+    waits = [
+        ("", ceil(window)),
+        *((wait.subject, wait.seconds) for wait in fixed),
+        ("pods, unless you restart them", pods),
+    ]
+    waits_for, first_step = max(waits, key=itemgetter(1))
     confirming = (POLLED_WITHIN if may_poll(each) else CONFIRMED_WITHIN for each in partners if confirmed_by(each))
     needed = ceil(leaves / (URGENT_SHARE * RENEW_WINDOW_MIN) / _LIMIT_STEP) * _LIMIT_STEP
     is_limited = window > SLOW and 0 < settings_of(state).csr_max_per_second < SIGNED_MAX
     return RevocationTime(
         leaves=leaves,
         window=ceil(window),
-        first_step=ceil(waits[waits_for]),
+        first_step=first_step,
         waits_for=waits_for,
-        is_confirmed=_is_confirmed(evidence) and not (partners or census.doubt(going)),
+        is_confirmed=_is_confirmed(evidence) and not census.doubt(going),
         partners=max(confirming, default=0),
         file_partners=tuple(each.trust_domain for each in partners if each.endpoint.profile == "file"),
         better_limit=min(needed, int(SIGNED_MAX)) if is_limited else 0,
@@ -83,10 +81,13 @@ def revocation_time(state: CAState, census: Census, evidence: Evidence, leaves: 
     )
 
 
-def _without_one_host(evidence: Evidence) -> Evidence:
-    """Leave out the stolen host, whose reports no longer count. It matters only if no other holder reports."""
+def _planned(state: CAState, evidence: Evidence, timing: Timing) -> Evidence:
+    """Return the evidence with the partners, and without the stolen host. That host matters only if no other holder reports."""
     stolen = max(evidence.reporting_hosts, default="")
-    return replace(evidence, reporting_hosts=evidence.reporting_hosts - {stolen}) if stolen else evidence
+    hosts = evidence.reporting_hosts - {stolen} if stolen else evidence.reporting_hosts
+    planned = replace(evidence, reporting_hosts=hosts, undelivered=[])
+    add_partners(planned, state, Goal.of_rotation(state), timing, ())
+    return planned
 
 
 def _is_confirmed(evidence: Evidence) -> bool:
