@@ -8,7 +8,7 @@ import pytest
 from caserver.pki.certificates import describe
 from caserver.pki.effect_report import tag_of_id
 from caserver.server.authority.rotation.revocation_progress import Move
-from caserver.server.authority.rotation.revocation_reports import Observer
+from caserver.server.authority.rotation.revocation_reports import Assessor
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.holders.census_keeper import PAUSES_AT_REST, CensusKeeper
 from caserver.server.holders.reported import GRACE
@@ -40,7 +40,7 @@ class Crowd:
         node = fleet.world.node
         censuses = CensusKeeper(node.log, census=self._census, records=node.receipts, clock=node.clock)
         self.surveyor = Surveyor(node.log, node.receipts, censuses, node.clock)
-        self._observer = Observer(
+        self._assessor = Assessor(
             node.log,
             census=self._census,
             censuses=censuses,
@@ -56,9 +56,9 @@ class Crowd:
             await self.before_census()
         return await self.fleet.world.node.receipts.census(state, always=always)
 
-    async def look(self, **options):
-        """Look at the holders as the leader does, and count the censuses."""
-        return await self._observer.look(self.fleet.state, **options)
+    async def assess(self, **options):
+        """Assess the holders as the leader does."""
+        return await self._assessor.assess(self.fleet.state, **options)
 
     async def start(self, number):
         world = self.fleet.world
@@ -101,30 +101,30 @@ async def revoking():
     async with crowded() as crowd:
         read(await crowd.fleet.ask({"host": "stolen"}))
         await crowd.follow()
-        assert (await crowd.look()).report.holders_behind == HOLDERS
+        assert (await crowd.assess()).report.holders_behind == HOLDERS
         yield crowd
 
 
 async def test_the_leader_and_the_signals_share_one_census_in_each_pause():
     async with revoking() as crowd:
         await crowd.follow(0)
-        look, survey = await crowd.look(), await crowd.surveyor.current(exact=True)
-        assert (look.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (HOLDERS, HOLDERS, 1)
+        assessment, survey = await crowd.assess(), await crowd.surveyor.current(exact=True)
+        assert (assessment.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (HOLDERS, HOLDERS, 1)
 
         crowd.fleet.world.clock.jump(PAUSE)
-        survey, look = await crowd.surveyor.current(exact=True), await crowd.look()
+        survey, assessment = await crowd.surveyor.current(exact=True), await crowd.assess()
 
         left = HOLDERS - SERVICES
-        assert (look.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (left, left, 2)
+        assert (assessment.report.holders_behind, len(survey.evidence.behind), crowd.censuses) == (left, left, 2)
 
 
 async def test_a_kept_census_that_has_missed_a_failure_permits_no_step():
     async with revoking() as crowd:
         await crowd.follow(*range(AGENTS))
         crowd.fleet.world.clock.jump(QUIET)
-        assert (await crowd.look()).move is Move.SHORTEN
+        assert (await crowd.assess()).move is Move.SHORTEN
 
-        shown = await crowd.look(is_read=True)
+        shown = await crowd.assess(is_for_display=True)
         assert (shown.report.holders_behind, shown.move, shown.report.may_withdraw) == (0, Move.WAIT, False)
         assert crowd.censuses == 2
 
@@ -132,9 +132,9 @@ async def test_a_kept_census_that_has_missed_a_failure_permits_no_step():
             await crowd.fleet.holders[1].report(Roots=[], Path=[], Obstacle="CommandFailed")
 
         crowd.before_census = fall_back
-        look = await crowd.look()
+        assessment = await crowd.assess()
 
-        assert (look.move, look.report.holders_behind) == (Move.WAIT, 1)
+        assert (assessment.move, assessment.report.holders_behind) == (Move.WAIT, 1)
 
 
 async def test_a_reported_failure_shows_after_the_pause():
@@ -142,7 +142,7 @@ async def test_a_reported_failure_shows_after_the_pause():
         await crowd.follow(0, obstacle="CommandFailed")
         crowd.fleet.world.clock.jump(PAUSE)
 
-        assert (await crowd.look()).report.details.blockers.total == SERVICES
+        assert (await crowd.assess()).report.details.blockers.total == SERVICES
 
 
 async def test_readers_do_not_wait_for_a_slow_census():
@@ -171,10 +171,10 @@ async def test_readers_do_not_wait_for_a_slow_census():
 async def test_force_does_not_wait_for_a_kept_census_of_holders_that_have_become_silent():
     async with revoking() as crowd:
         await crowd.fleet.world.clock.advance(QUIET + GRACE)
-        assert ((await crowd.look()).move, crowd.censuses) == (Move.WAIT, 2)
-        assert ((await crowd.look()).move, crowd.censuses) == (Move.WAIT, 2)
+        assert ((await crowd.assess()).move, crowd.censuses) == (Move.WAIT, 2)
+        assert ((await crowd.assess()).move, crowd.censuses) == (Move.WAIT, 2)
 
-        assert (await crowd.look(force=True)).move is Move.SHORTEN
+        assert (await crowd.assess(force=True)).move is Move.SHORTEN
 
 
 async def test_the_leader_finishes_when_the_last_agent_has_followed_each_step():
@@ -224,10 +224,10 @@ async def test_only_a_fresh_census_starts_the_settle_time():
         await crowd.fleet.finish(host="stolen", settle="20s")
         await crowd.follow(*range(AGENTS))
         await crowd.surveyor.current()
-        await crowd.look(is_read=True)
+        await crowd.assess(is_for_display=True)
         clock.jump(5)
 
-        waits = (await crowd.look()).report.details.waits
+        waits = (await crowd.assess()).report.details.waits
 
         assert [wait.seconds for wait in waits] == [20]
 

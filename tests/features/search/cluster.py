@@ -111,7 +111,7 @@ class Cluster:
 
     async def look(self):
         """Let the leader look at the revocation once."""
-        await self._server.authority._revocations.look()
+        await self._server.authority._revocations.take_due_steps()
 
     async def keep_facts(self):
         """Let the leader store failures, and end the skips and dismissals of holders that have called again."""

@@ -45,7 +45,7 @@ from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import keep_stranded, removal_step
 from caserver.server.authority.rotation.repetitions import as_repetition, expectation, is_repetition
 from caserver.server.authority.rotation.revocation_progress import Move
-from caserver.server.authority.rotation.revocation_reports import Look, Observer, occasion_of
+from caserver.server.authority.rotation.revocation_reports import Assessment, Assessor, state_key
 from caserver.server.authority.rotation.rotation import Rotation
 from caserver.server.authority.writes import Attempt, OwnWrite, Write
 from caserver.server.holders.census import TakeCensus
@@ -81,12 +81,12 @@ from caserver.server.state.stored.revocation_commands import (
 )
 
 _SHOWN_MAX = 64  # characters of an unknown name
-# Seconds between two looks of the leader. They grow with the time that a step has taken, and with the cost of a census.
+# Seconds between two assessments of the leader. They grow with the time that a step has taken, and with the cost of a census.
 _PAUSE_MIN = 0.25
 _PAUSE_BLOCKED = 4.0
 _PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue the revocation
 _PAUSE_SHARE = 0.04
-_LOOK_WAIT = 3.0  # seconds that a reader waits for the first look at a step
+_ASSESSMENT_WAIT = 3.0  # seconds that a reader waits for the first assessment of a step
 _ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver revoke -continue"
 _ALLOWED = {  # by the last step of a request
     RevocationStep.ROTATE: {Move.END},
@@ -125,7 +125,7 @@ class Revocations:
         self._rotation = rotation
         self._census = census
         self._censuses = censuses
-        self._observer = Observer(
+        self._assessor = Assessor(
             log, census=census, censuses=censuses, reissued=reissued, pod_leaves=pod_leaves, gate=gate, clock=clock
         )
         self._gate = gate
@@ -133,8 +133,8 @@ class Revocations:
         self._guard = guard
         self._clock = clock
         self._turn = asyncio.Lock()  # two callers must not both find that the root needs a rotation
-        self._latest: Look | None = None  # all who watch share it
-        self._looked = asyncio.Event()
+        self._latest: Assessment | None = None  # all who watch share it
+        self._assessed = asyncio.Event()
         self._fault = ""  # why the last attempt of the leader has failed
 
     async def run(self) -> None:
@@ -142,16 +142,16 @@ class Revocations:
         self._latest = None
         while True:
             await self._log.changed(_is_watched, False)
-            if _needs_no_caller(self._log.state, self._log.leadership) and await self.look():
-                seen = occasion_of(self._log.state)
-                await wait_at_most(self._clock, self._pause(), self._log.changed(_occasion, seen))
+            if _needs_no_caller(self._log.state, self._log.leadership) and await self.take_due_steps():
+                seen = state_key(self._log.state)
+                await wait_at_most(self._clock, self._pause(), self._log.changed(_select_key, seen))
             else:
                 with suppress(CaserverError):  # it would stop this server, and then each next leader; readers get it
-                    await self._recent_look()
-                seen = occasion_of(self._log.state)
-                await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_occasion, seen))
+                    await self._recent_assessment()
+                seen = state_key(self._log.state)
+                await wait_at_most(self._clock, _PAUSE_IDLE, self._log.changed(_select_key, seen))
 
-    async def look(self) -> bool:
+    async def take_due_steps(self) -> bool:
         """Take the steps that the leader may take by itself now; return False if that has failed."""
         request = Revoke(None, RevocationStep.WITHDRAW)
         caller = Caller(source=self._log.leadership.node, request_id=f"revocation {self._log.state.index}")
@@ -172,7 +172,7 @@ class Revocations:
         return not self._fault
 
     def _pause(self) -> float:
-        pause = min(_PAUSE_SHARE * self._observer.waited(), _PAUSE_BLOCKED)
+        pause = min(_PAUSE_SHARE * self._assessor.waited(), _PAUSE_BLOCKED)
         return max(_PAUSE_MIN, pause, self._latest.pause if self._latest else 0.0)
 
     async def read(self, _caller: Caller, request: ReadRevocation) -> RevocationReport:
@@ -181,33 +181,35 @@ class Revocations:
         state = self._log.state
         if not state.revocation:
             raise NotFound("this cluster has had no revocation")
-        report = (await (self._recent_look() if request.counts else self._awaited_look())).report
+        report = (await (self._recent_assessment() if request.counts else self._awaited_assessment())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
         going = plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
         fault = plans.obstacle(self._log.state, going) or fault
         return replace(report, details=report.details and replace(report.details, fault=fault))
 
-    def _kept_look(self) -> Look | None:
-        return self._latest if self._latest and self._latest.occasion == occasion_of(self._log.state) else None
+    def _kept_assessment(self) -> Assessment | None:
+        return self._latest if self._latest and self._latest.key == state_key(self._log.state) else None
 
-    async def _awaited_look(self) -> Look:
-        """Return the look that ``run`` takes at the present step; Unavailable if that takes long."""
-        if self._kept_look() is None and is_unfinished(self._log.state):
-            self._looked.clear()
-            await wait_at_most(self._clock, _LOOK_WAIT, self._looked.wait())
-        if look := self._kept_look():
-            return look
+    async def _awaited_assessment(self) -> Assessment:
+        """Return the assessment that ``run`` makes of the present step; Unavailable if that takes long."""
+        if self._kept_assessment() is None and is_unfinished(self._log.state):
+            self._assessed.clear()
+            await wait_at_most(self._clock, _ASSESSMENT_WAIT, self._assessed.wait())
+        if assessment := self._kept_assessment():
+            return assessment
         raise Unavailable("the leader has not counted the holders for this step yet; try again")
 
-    async def _recent_look(self) -> Look:
-        look = self._kept_look()
+    async def _recent_assessment(self) -> Assessment:
+        assessment = self._kept_assessment()
         # A caller that takes the steps waits for ``may_withdraw``, which needs a fresh census.
-        is_read = _needs_no_caller(self._log.state, self._log.leadership)
-        if look and is_read and self._censuses.is_counting:  # on a busy leader, a census takes many seconds
-            return look
-        if look is None or self._clock.monotonic() - look.at > 2 * self._pause():
-            return await self._look(Revoke(None), is_read=is_read)
-        return look
+        is_for_display = _needs_no_caller(self._log.state, self._log.leadership)
+        if (
+            assessment and is_for_display and self._censuses.is_counting
+        ):  # on a busy leader, a census takes many seconds
+            return assessment
+        if assessment is None or self._clock.monotonic() - assessment.at > 2 * self._pause():
+            return await self._assess(Revoke(None), is_for_display=is_for_display)
+        return assessment
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
@@ -306,13 +308,13 @@ class Revocations:
             else []
         )
         steps += [removal_step(root.id) for root in gone]
-        report = (await self._observer.look(state, delivered=request.delivered or ())).report
+        report = (await self._assessor.assess(state, delivered=request.delivered or ())).report
         return replace(report, steps=tuple(steps), warnings=(*warnings, *report.warnings))
 
     async def _continue(self, write: Write, attempt: Attempt, request: Revoke) -> RevocationReport:
         """Take the steps up to that of the request, as far as the holders allow."""
         if request.orders and request.orders.is_blocked:  # it has not passed the clock guard
-            return (await self._look(request)).report
+            return (await self._assess(request)).report
         before = attempt.state
         may_step = not is_held(self._log.state)
         if not may_step and request.step is not RevocationStep.ROTATE:
@@ -330,37 +332,40 @@ class Revocations:
 
     async def _advance(self, write: Write, attempt: Attempt, request: Revoke, steps: list[Note]) -> RevocationReport:
         """Carry out the moves after the rotation."""
-        look = await self._look(request)
-        unknown = look.report.unknown  # a withdrawal drops those leaves from the ledger
-        while look.move in _ALLOWED[request.step]:
-            if look.move is Move.END:
-                return replace(await self._end(attempt, look.report), unknown=unknown)
+        assessment = await self._assess(request)
+        unknown = assessment.report.unknown  # a withdrawal drops those leaves from the ledger
+        while assessment.move in _ALLOWED[request.step]:
+            if assessment.move is Move.END:
+                return replace(await self._end(attempt, assessment.report), unknown=unknown)
             for root in self._gone():
                 await self._step(write, ShortenChains(root.id), [])
-            if look.occasion != occasion_of(self._log.state):  # the holders must follow first
-                look = await self._look(request)
-                unknown = look.report.unknown
+            if assessment.key != state_key(self._log.state):  # the holders must follow first
+                assessment = await self._assess(request)
+                unknown = assessment.report.unknown
             elif Move.WITHDRAW in _ALLOWED[request.step]:
                 while gone := self._gone():
                     await self._step(write, WithdrawRoot(gone[0].id), [])
-                steps += map(removal_step, look.report.root_ids)
-                look = await self._look(replace(request, delivered=UNSET))
+                steps += map(removal_step, assessment.report.root_ids)
+                assessment = await self._assess(replace(request, delivered=UNSET))
             else:
                 break
-        return replace(look.report, unknown=unknown)
+        return replace(assessment.report, unknown=unknown)
 
-    async def _look(self, request: Revoke, *, is_read: bool = False) -> Look:
-        """Judge the present state. A census takes time, and no step may rest on the evidence for other roots."""
-        look_at = partial(self._observer.look, force=request.force, is_read=is_read)
-        look = await look_at(self._log.state, delivered=request.delivered or ())
-        while look.occasion != occasion_of(self._log.state):
-            look = await look_at(self._log.state)
+    async def _assess(self, request: Revoke, *, is_for_display: bool = False) -> Assessment:
+        """Judge the present state. A census takes time, and no step may rest on the evidence for other roots.
+
+        Example: an operator rotates during the census. The holders have confirmed only the former root, so assess them again.
+        """
+        assess = partial(self._assessor.assess, force=request.force, is_for_display=is_for_display)
+        assessment = await assess(self._log.state, delivered=request.delivered or ())
+        while assessment.key != state_key(self._log.state):
+            assessment = await assess(self._log.state)
         if self._guard.fault():
-            self._observer.restart_settle_time()
+            self._assessor.restart_settle_time()
         if not (request.force or request.delivered):
-            self._latest = look
-            self._looked.set()
-        return look
+            self._latest = assessment
+            self._assessed.set()
+        return assessment
 
     async def _end(self, attempt: Attempt, report: RevocationReport) -> RevocationReport:
         state = self._log.state
@@ -371,7 +376,7 @@ class Revocations:
         if state.level >= EndRevocation.level:
             await attempt.submit(EndRevocation(epoch_seconds(self._clock)))
         else:
-            self._observer.ended = state.revocation or None
+            self._assessor.ended = state.revocation or None
         _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
         return replace(report, root_ids=())
 
@@ -401,7 +406,7 @@ async def _store(attempt: Attempt, command: _Decision | None) -> None:
 
 
 def _is_watched(state: CAState, leadership: Leadership) -> bool:
-    """Select whether the leader looks at the holders: for its own steps, or for readers."""
+    """Select whether the leader assesses the holders: for its own steps, or for readers."""
     has_readers = state.level >= ReadRevocation.operation.level
     return is_unfinished(state) if has_readers else _needs_no_caller(state, leadership)
 
@@ -427,8 +432,8 @@ def _outdated_files(state: CAState, request: Revoke) -> list[str]:
     return [name for name in request.delivered or () if name in job.delivered]
 
 
-def _occasion(state: CAState, _leadership: Leadership) -> object:
-    return occasion_of(state)
+def _select_key(state: CAState, _leadership: Leadership) -> object:
+    return state_key(state)
 
 
 def _warnings(step: Step, plan: Plan) -> list[Note]:

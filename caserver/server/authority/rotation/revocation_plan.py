@@ -14,7 +14,7 @@ from caserver.pki.granted_names import is_address
 from caserver.remedies import run
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
-from caserver.server.authority.rotation.revocation_progress import Verdict
+from caserver.server.authority.rotation.revocation_progress import StepStatus
 from caserver.server.holders.census import Census
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import Kind
@@ -242,14 +242,14 @@ def limits(state: CAState, mode: ACLMode) -> list[Note]:
 
 
 def blind_spots(
-    state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID], *, has_details: bool
+    state: CAState, status: StepStatus, census: Census, going: Sequence[RootID], *, has_details: bool
 ) -> list[Note]:
     """Say what the holders cannot confirm. ``has_details``: the caller shows the lists of unverified holders itself."""
     # With details, the lists name each holder without reports. Only partners and unknown holders are in no list.
     is_unlisted = census.has_gaps or any(map(may_trust, partners_of(state))) or not has_details
-    found = [_UNSEEN] if verdict.evidence.has_unseen and is_unlisted else []
+    found = [_UNSEEN] if status.evidence.has_unseen and is_unlisted else []
     found += census.after_restore(going)
-    found += reader_warnings(state) if verdict.has_readers else []
+    found += reader_warnings(state) if status.has_readers else []
     deleted = census.deleted_under(going)
     if barred := sorted(printable(owner.account) for owner in deleted if owner.kind is Kind.LOGIN):
         found.append(
@@ -260,7 +260,7 @@ def blind_spots(
                 logins=barred,
             )
         )
-    return found if has_details else found + _unawaited(verdict)
+    return found if has_details else found + _unawaited(status)
 
 
 def later_deletions(state: CAState, census: Census) -> list[Note]:
@@ -282,11 +282,11 @@ def later_deletions(state: CAState, census: Census) -> list[Note]:
     ]
 
 
-def _unawaited(verdict: Verdict) -> list[Note]:
+def _unawaited(status: StepStatus) -> list[Note]:
     """Name the holders that nothing waits for, in the words that commands of release 0.4.0 show."""
-    evidence = verdict.evidence
+    evidence = status.evidence
     found = []
-    for reason, text in _UNAWAITED.items() if verdict.step is RevocationStep.WITHDRAW else ():
+    for reason, text in _UNAWAITED.items() if status.step is RevocationStep.WITHDRAW else ():
         if holders := _names([finding for finding in evidence.unverified if finding.reason == reason]):
             found.append(
                 Note(NoteCode.HOLDERS_UNVERIFIED, f"{text}: {first_few(holders)}", reason=reason.value, holders=holders)

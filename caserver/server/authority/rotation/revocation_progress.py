@@ -58,7 +58,7 @@ class FixedWait(Struct, frozen=True):
     text: str  # for a revocation under way
 
 
-class Verdict(Struct, frozen=True):
+class StepStatus(Struct, frozen=True):
     """How far the holders are with the last step."""
 
     step: RevocationStep
@@ -68,7 +68,11 @@ class Verdict(Struct, frozen=True):
     has_readers: bool  # other programs fetch the SPIFFE bundle
 
     def is_held_up(self, *, force: bool) -> bool:
-        """Return whether a holder is awaited. Nothing that it reports holds up ``force`` longer than a healthy one would."""
+        """Return whether a holder is awaited. Nothing that it reports holds up ``force`` longer than a healthy one would.
+
+        Example: an agent reports a failed reload of the new root. The chains stay long until it reports success. With ``force``,
+        the revocation waits only for the agents that are healthy and still in time.
+        """
         if force:
             return bool(self.evidence.moving_reporters)
         if self.step is RevocationStep.WITHDRAW:  # a holder that cannot confirm it has nothing left to wait for
@@ -77,32 +81,43 @@ class Verdict(Struct, frozen=True):
 
 
 def is_too_early(evidence: Evidence, *, force: bool) -> bool:
-    """Return whether holders that will report are enough to hold up the next step, whatever else is known."""
+    """Return whether holders that will report are enough to hold up the next step, whatever else is known.
+
+    Example: the kept census has 4,000 agents that have not confirmed yet. It can say "not yet" without a fresh census.
+    """
     return bool(evidence.moving_reporters if force else evidence.awaited)
 
 
-def next_move(verdict: Verdict, job: RevocationJob | None, calm_for: float, *, force: bool) -> tuple[Move, list[Wait]]:
+def next_move(
+    status: StepStatus, job: RevocationJob | None, settled_for: float, *, force: bool
+) -> tuple[Move, list[Wait]]:
     """Choose the next step, and return it with the timers that still run.
 
-    ``calm_for`` are the seconds since this leader has last waited for a holder. A step that comes too early cuts off honest
+    ``settled_for`` are the seconds since this leader has last waited for a holder. A step that comes too early cuts off honest
     services, and an end that comes too early says "revoked" while they accept the thief.
+
+    Example: all agents have confirmed the new root, but one has no ``check``. The result is WAIT until the settle time has
+    passed, and then SHORTEN.
     """
     # A reader of the bundle needs no token, so it may be the thief.
-    waits = [wait for wait in verdict.timers if not (force and wait.cause == Cause.READERS)]
-    if verdict.is_held_up(force=force) or (job and job.is_held):
+    waits = [wait for wait in status.timers if not (force and wait.cause == Cause.READERS)]
+    if status.is_held_up(force=force) or (job and job.is_held):
         return Move.WAIT, waits
-    if job and (left := _settle_time(verdict, job) - calm_for) > 0:
-        waits.append(Wait(Cause.SETTLE, ceil(left), f"programs get time to load {_LOADED[verdict.step]}"))
-    return Move.WAIT if waits else _AFTER[verdict.step], waits
+    if job and (left := _settle_time(status, job) - settled_for) > 0:
+        waits.append(Wait(Cause.SETTLE, ceil(left), f"programs get time to load {_LOADED[status.step]}"))
+    return Move.WAIT if waits else _AFTER[status.step], waits
 
 
-def _settle_time(verdict: Verdict, job: RevocationJob) -> float:
-    """A reload command may end before its program has loaded anything, so only a verified holder needs no time."""
-    evidence = verdict.evidence
+def _settle_time(status: StepStatus, job: RevocationJob) -> float:
+    """Return the seconds that programs get to load their files. Only a verified holder needs no time.
+
+    Example: ``systemctl reload nginx`` returns before nginx has read the files. Without a ``check``, the step waits.
+    """
+    evidence = status.evidence
     given = SETTLE if job.settle is None else job.settle
-    if verdict.step is RevocationStep.WITHDRAW:
+    if status.step is RevocationStep.WITHDRAW:
         return given if evidence.unverified else 0.0
-    is_verified = evidence.verified and not (evidence.unverified or evidence.has_unseen or verdict.unknown)
+    is_verified = evidence.verified and not (evidence.unverified or evidence.has_unseen or status.unknown)
     return 0.0 if is_verified and job.settle is None else given
 
 
@@ -114,7 +129,7 @@ def judge(
     timing: Timing,
     *,
     delivered: Collection[str],
-) -> Verdict:
+) -> StepStatus:
     """Add partners and timers to the evidence, while the roots in ``going`` leave the trust bundle, or after they have left."""
     goal = Goal.without(state, going)
     evidence = replace(of_holders, undelivered=[])  # the caller keeps its own
@@ -124,7 +139,7 @@ def judge(
         _reconnection(census, evidence),
         *(() if is_withdrawn else _running_waits(state, census, evidence, going, timing, goal.step)),
     ]
-    return Verdict(
+    return StepStatus(
         step=goal.step,
         evidence=evidence,
         unknown="" if is_withdrawn else _doubt(census, going),
@@ -134,7 +149,10 @@ def judge(
 
 
 def _reconnection(census: Census, evidence: Evidence) -> Wait:
-    """Return the time that agents get after a start, an election or a restore, while one may be missing for that reason."""
+    """Return the time that agents get after a start, an election or a restore, while one may be missing for that reason.
+
+    Example: all servers have just started without their records. An agent that has not called yet must not count as gone.
+    """
     starting = GRACE - census.running_for if census.awaits_reports else 0
     is_unsure = any(finding.presence == Presence.UNKNOWN for finding in evidence.behind)
     seconds = max(0, starting, census.coverage.known_in if is_unsure else 0)
@@ -204,7 +222,10 @@ def _last_deletion(state: CAState, census: Census, going: Sequence[RootID], stol
 
 
 def unseen_holders(census: Census, evidence: Evidence, going: Sequence[RootID], stolen: Sequence[Stolen]) -> str:
-    """Name the holders that get a fixed time because they may show nothing; empty if reports cover all holders."""
+    """Name the holders that get a fixed time because they may show nothing; empty if reports cover all holders.
+
+    Example: after a restore, a host may have a leaf that the backup lacks. It gets 30 seconds at least to order a new leaf.
+    """
     causes = {
         "holders that cannot report": evidence.has_unseen and evidence.unable,
         "unknown holders (a backup was restored)": census.restored.intersection(going),

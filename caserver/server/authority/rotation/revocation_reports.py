@@ -1,4 +1,4 @@
-"""Looks at the holders during a revocation: which step is next, and what operators see.
+"""Assesses the holders during a revocation: which step is next, and what operators see.
 
 The timers here are in the memory of the leader. So a new leader starts them again, and never shortens a wait.
 """
@@ -18,7 +18,7 @@ from caserver.server.acl.gate import Gate
 from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
-from caserver.server.authority.rotation.revocation_progress import Move, Verdict, is_too_early, judge, next_move
+from caserver.server.authority.rotation.revocation_progress import Move, StepStatus, is_too_early, judge, next_move
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.census_keeper import CensusKeeper, KeptCensus
 from caserver.server.holders.evidence import Evidence, Timing, weighing
@@ -34,8 +34,8 @@ from caserver.server.state.machine.revocation import deliveries, is_held, job_of
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
 
-def occasion_of(state: CAState) -> object:
-    """Select the parts of the state whose change outdates a look."""
+def state_key(state: CAState) -> object:
+    """Select the parts of the state whose change outdates an assessment."""
     return state.roots_index, state.revocation, state.dismissed
 
 
@@ -48,17 +48,17 @@ class _Weighed(Struct, frozen=True):
     pause: float  # seconds until the next census is due
 
 
-class Look(Struct, frozen=True):
-    """The result of one look at the holders."""
+class Assessment(Struct, frozen=True):
+    """How far the holders are at one moment, and the move that this permits."""
 
     report: RevocationReport
     move: Move
     pause: float  # least seconds until the next one
-    occasion: object  # ``occasion_of`` its state
+    key: object  # ``state_key`` its state
     at: float  # monotonic
 
 
-class Observer:
+class Assessor:
     """Judges the holders of the latest revocation."""
 
     def __init__(
@@ -82,17 +82,17 @@ class Observer:
         self._clock = clock
         self.ended: Revocation | None = None  # below level 4, only the leader remembers an end
         self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
-        self._calm_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
+        self._settling_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
         self._leaves: tuple[object, int] = None, 0  # see ``_window``
         self._evidence: tuple[object, Evidence] | None = None  # see ``_weigh_kept``
 
-    async def look(
-        self, state: CAState, *, force: bool = False, delivered: Sequence[str] = (), is_read: bool = False
-    ) -> Look:
+    async def assess(
+        self, state: CAState, *, force: bool = False, delivered: Sequence[str] = (), is_for_display: bool = False
+    ) -> Assessment:
         """Return how far the holders are. After the withdrawal, the report has the withdrawn roots until the end.
 
         ``state`` may be that of a plan. ``delivered`` are partners with the present bundle, beside the stored ones.
-        ``is_read``: no step will rest on this look.
+        ``is_for_display``: no step will rest on this assessment.
         """
         now = epoch_seconds(self._clock)
         gone = plans.roots_to_go(state, now)
@@ -100,19 +100,19 @@ class Observer:
         has_ended = not gone and self._is_closed(state)
         report = self._bare_report(state, () if has_ended else going)
         if not going:
-            return Look(report, Move.WAIT, 0, occasion_of(state), self._clock.monotonic())
+            return Assessment(report, Move.WAIT, 0, state_key(state), self._clock.monotonic())
 
         timing = Timing.of(state, now, self._window(state), waited=self.waited())
 
         def suffices(evidence: Evidence) -> bool:
-            return is_read or has_ended or is_too_early(evidence, force=force)
+            return is_for_display or has_ended or is_too_early(evidence, force=force)
 
         weighed = await self._weigh(state, going, timing, suffices=suffices)
         if has_ended:
             self._evidence = None  # frees its memory
         census = weighed.census
         has_reports = takes_reports(state, self._log.leadership)
-        verdict = judge(
+        status = judge(
             state,
             census,
             weighed.evidence,
@@ -120,8 +120,8 @@ class Observer:
             timing,
             delivered=_delivered(state, delivered, is_moot=has_ended or not has_reports),
         )
-        calm_for = self._calm_for(state, verdict, force=force, may_start=weighed.is_fresh)
-        move, waits = next_move(verdict, job_of(state), calm_for, force=force)
+        settled_for = self._settled_for(state, status, force=force, may_start=weighed.is_fresh)
+        move, waits = next_move(status, job_of(state), settled_for, force=force)
         # Holders cannot move to a new root before it exists, and an unmarked stolen key could return after its withdrawal.
         is_ahead = bool(plans.root_changes(state, gone))
         if is_ahead or has_ended:
@@ -129,19 +129,19 @@ class Observer:
         if is_ahead or has_ended or not weighed.is_fresh:  # a kept census may have missed a holder
             move = Move.WAIT
 
-        report = _with_holders(report, verdict, waits, now, has_reports=has_reports)
+        report = _with_holders(report, status, waits, now, has_reports=has_reports)
         report = replace(
-            self._with_warnings(report, state, verdict, census, going),
+            self._with_warnings(report, state, status, census, going),
             may_withdraw=has_ended or move is not Move.WAIT,
-            details=report.details and _details(report.details, verdict, census, waits, is_ahead=is_ahead),
+            details=report.details and _details(report.details, status, census, waits, is_ahead=is_ahead),
         )
-        return Look(report, move, weighed.pause, occasion_of(state), self._clock.monotonic())
+        return Assessment(report, move, weighed.pause, state_key(state), self._clock.monotonic())
 
     async def _weigh(
         self, state: CAState, going: Sequence[RootID], timing: Timing, *, suffices: Callable[[Evidence], bool]
     ) -> _Weighed:
         """Judge the holders by the kept census if its evidence ``suffices``, and otherwise by a fresh one."""
-        if occasion_of(state) != occasion_of(self._log.state):  # a plan
+        if state_key(state) != state_key(self._log.state):  # a plan
             census = await self._census(state, always=True)
             return _Weighed(census, await self._evidence_of(state, census, going, timing), True, census.pause)
         since = self._censuses.taken
@@ -167,27 +167,30 @@ class Observer:
         state = self._log.state
         now = self._clock.monotonic()
         roots = [(root.id, root.active, root.intermediates) for root in state.roots]
-        # The leader looks at the holders only rarely during a hold, so its end begins the timers again.
+        # The leader assesses the holders only rarely during a hold, so its end begins the timers again.
         if (step := (self._log.leadership.term, state.restored_index, roots, is_held(state))) != self._step_seen[0]:
             self._step_seen = step, now
-            self._calm_since.clear()
+            self._settling_since.clear()
         return now - self._step_seen[1]
 
     def restart_settle_time(self) -> None:
-        """Forget since when no holder is awaited. With a wrong clock, a look may take live leaves for expired ones."""
-        self._calm_since.clear()
+        """Forget since when no holder is awaited. With a wrong clock, a census may take live leaves for expired ones."""
+        self._settling_since.clear()
 
-    def _calm_for(self, state: CAState, verdict: Verdict, *, force: bool, may_start: bool) -> float:
+    def _settled_for(self, state: CAState, status: StepStatus, *, force: bool, may_start: bool) -> float:
         """Return the seconds since a holder was last awaited.
 
         Only a fresh census starts that time. The census of a plan does not, nor do the rare ones before the leader has a job.
+        Example: the last agent confirms, and another agent reports a failure 2 seconds later. After the repair, the time starts again.
         """
-        if job_of(state) is None or occasion_of(state) != occasion_of(self._log.state):
+        if job_of(state) is None or state_key(state) != state_key(self._log.state):
             return 0.0
         now = self._clock.monotonic()
-        ways = [is_forced for is_forced in (False, True) if not verdict.is_held_up(force=is_forced)]
-        self._calm_since = {way: self._calm_since.get(way, now) for way in ways if may_start or way in self._calm_since}
-        return now - self._calm_since.get(force, now)
+        ways = [is_forced for is_forced in (False, True) if not status.is_held_up(force=is_forced)]
+        self._settling_since = {
+            way: self._settling_since.get(way, now) for way in ways if may_start or way in self._settling_since
+        }
+        return now - self._settling_since.get(force, now)
 
     def _is_closed(self, state: CAState) -> bool:
         """Whether the state, or below level 4 this leader, has recorded the end of the revocation."""
@@ -195,10 +198,10 @@ class Observer:
         return bool(revocation and (revocation.is_open is False or revocation == self.ended))
 
     def _window(self, state: CAState) -> float:
-        """Return the reissue window. A count of all receipts is too slow for each look, so it lasts for a rotation."""
-        occasion = state.active_root and state.active_root.id, state.revocation and state.revocation.stolen
-        if self._leaves[0] != occasion:
-            self._leaves = occasion, self._reissued(state)
+        """Return the reissue window. A count of all receipts is too slow for each assessment, so it lasts for a rotation."""
+        key = state.active_root and state.active_root.id, state.revocation and state.revocation.stolen
+        if self._leaves[0] != key:
+            self._leaves = key, self._reissued(state)
         return urgent_window(state, self._leaves[1])
 
     def _bare_report(self, state: CAState, root_ids: tuple[RootID, ...]) -> RevocationReport:
@@ -216,11 +219,11 @@ class Observer:
         )
 
     def _with_warnings(
-        self, report: RevocationReport, state: CAState, verdict: Verdict, census: Census, going: Sequence[RootID]
+        self, report: RevocationReport, state: CAState, status: StepStatus, census: Census, going: Sequence[RootID]
     ) -> RevocationReport:
         pod_leaves = self._pod_leaves(state)
         pods = pods_ending_with(state, pod_leaves, going, epoch_seconds(self._clock))
-        unseen = plans.blind_spots(state, verdict, census, going, has_details=job_of(state) is not None)
+        unseen = plans.blind_spots(state, status, census, going, has_details=job_of(state) is not None)
         warnings = [*report.warnings, *plans.later_deletions(state, census), *unseen, *departure_warnings(state)]
         if pod_leaves:
             warnings.append(OLD_ROOTS)
@@ -240,12 +243,12 @@ def _identity(stolen: Stolen) -> Note:
 
 
 def _with_holders(
-    report: RevocationReport, verdict: Verdict, waits: Sequence[Wait], now: int, *, has_reports: bool
+    report: RevocationReport, status: StepStatus, waits: Sequence[Wait], now: int, *, has_reports: bool
 ) -> RevocationReport:
-    evidence = verdict.evidence
+    evidence = status.evidence
     behind = evidence.behind
     confirmations = Confirmations(
-        step=verdict.step,
+        step=status.step,
         confirmed=evidence.confirmed,
         unchecked=evidence.unchecked,
         written=evidence.written,
@@ -260,19 +263,19 @@ def _with_holders(
         reissue_left=max((wait.seconds for wait in waits), default=0),
         holders_behind=len(behind),
         behind=tuple((finding.service, finding.holder) for finding in behind[:NAMED_MAX]),
-        unknown=verdict.unknown,
+        unknown=status.unknown,
         confirmations=confirmations if has_reports else UNSET,
     )
 
 
-def _details(job: Details, verdict: Verdict, census: Census, waits: Sequence[Wait], *, is_ahead: bool) -> Details:
-    evidence = verdict.evidence
+def _details(job: Details, status: StepStatus, census: Census, waits: Sequence[Wait], *, is_ahead: bool) -> Details:
+    evidence = status.evidence
     return replace(
         job,
         waits=tuple(sorted(waits, key=lambda wait: -wait.seconds)),
         behind=tuple(finding.sent for finding in evidence.behind[:NAMED_MAX]),
         blockers=Group.of(evidence.blockers),
-        unknown=census.next_doubt() if is_ahead else verdict.unknown,
+        unknown=census.next_doubt() if is_ahead else status.unknown,
         unsure=evidence.unsure,
         skipped=Group.of([found for found in (evidence.away if is_ahead else evidence.behind) if found.is_skipped]),
         unverified=Group.of(evidence.unverified),
