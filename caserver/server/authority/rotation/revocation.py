@@ -19,7 +19,7 @@ from functools import partial
 from math import ceil
 
 import structlog
-from msgspec import UNSET
+from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
 
 from caserver.common.awaiting import wait_at_most
@@ -99,6 +99,15 @@ _Decision = BeginRevocation | SteerRevocation | ExpectRepetition
 TakeStep = Callable[[Write, Step], Awaitable[Plan]]
 
 _log = structlog.get_logger("caserver.authority.revocation")
+
+
+class _Intent(Struct, frozen=True):
+    """What a request would store before its first step."""
+
+    before: CAState
+    beginning: BeginRevocation | None  # None if the request continues a revocation
+    command: _Decision | None  # the beginning, the orders, or both
+    has_begun: bool  # this request begins a revocation, or an earlier attempt of it has
 
 
 class Revocations:
@@ -213,8 +222,8 @@ class Revocations:
 
     async def revoke(self, write: Write, request: Revoke) -> RevocationReport:
         """Take the steps up to ``request.step`` that are left; InvalidRequest for an unknown name, which changes nothing."""
-        decide, prepare = partial(self._revoke, write, request), partial(self._prepare, request)
-        return await write.each_time(decide, turn=self._turn, prepare=prepare)
+        handle = partial(self._plan if request.dry_run else self._execute, write, request)
+        return await write.each_time(handle, turn=self._turn, prepare=partial(self._prepare, request))
 
     async def _prepare(self, request: Revoke) -> None:
         if request.orders and (request.orders.hold or request.orders.is_blocked) and not request.stolen:
@@ -226,30 +235,30 @@ class Revocations:
         if self._log.state.change is not None and not request.dry_run:
             await self._rotation.resume()
 
-    async def _revoke(self, write: Write, request: Revoke, attempt: Attempt) -> RevocationReport:
+    async def _plan(self, write: Write, request: Revoke, attempt: Attempt) -> RevocationReport:
+        """Return what the request would do, and change nothing."""
+        intent = await self._intent(write, request, attempt)
+        planned = apply(intent.before, intent.command)[0] if intent.command else intent.before
+        return _with_intent(await self._planned_steps(write, planned, request), request, intent)
+
+    async def _execute(self, write: Write, request: Revoke, attempt: Attempt) -> RevocationReport:
+        """Store the beginning and the orders, and take the steps that the holders allow."""
+        intent = await self._intent(write, request, attempt)
+        await _store(attempt, intent.command)
+        # Orders store their deliveries. A manual step has no orders, and names its deliveries in each request.
+        steps = replace(request, delivered=UNSET) if request.orders else request
+        return _with_intent(await self._continue(write, attempt, steps), request, intent)
+
+    async def _intent(self, write: Write, request: Revoke, attempt: Attempt) -> _Intent:
         before = attempt.state
         record = write.record_in(before)
         _require_files(before, request.delivered or ())
         wants_result = (
             request.orders and request.stolen and is_repetition(before, request.stolen, epoch_seconds(self._clock))
         )
-        command = self._beginning(before, attempt.caller, request, is_repeated=bool(record or wants_result))
-        decision = command if record else await self._with_orders(attempt, request, command)
-        if request.dry_run:
-            report = await self._plan(write, apply(before, decision)[0] if decision else before, request)
-        else:
-            await _store(attempt, decision)
-            report = await self._continue(
-                write, attempt, replace(request, delivered=UNSET) if request.orders else request
-            )
-        report = replace(report, warnings=(*map(_new_file, _outdated_files(before, request)), *report.warnings))
-        stolen = command.stolen if command else request.stolen and plans.repeated(before, request.stolen)
-        if stolen is None:
-            return report
-        steps, warnings = _first_steps(before, stolen) if command else [], plans.other_ways(before, stolen)
-        report = replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
-        has_begun = command or (record and record.result == BEGUN)
-        return report if has_begun else as_repetition(before, request.stolen or stolen, report)
+        beginning = self._beginning(before, attempt.caller, request, is_repeated=bool(record or wants_result))
+        command = beginning if record else await self._with_orders(attempt, request, beginning)
+        return _Intent(before, beginning, command, has_begun=bool(beginning or (record and record.result == BEGUN)))
 
     def _beginning(
         self, state: CAState, caller: Caller, request: Revoke, *, is_repeated: bool
@@ -291,7 +300,7 @@ class Revocations:
             return BeginSteeredRevocation(**asdict(beginning), update=update)
         return SteerRevocation(attempt.caller.request_id, epoch_seconds(self._clock), update)
 
-    async def _plan(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
+    async def _planned_steps(self, write: Write, state: CAState, request: Revoke) -> RevocationReport:
         """Return all steps that are left in ``state``, which may be that after a beginning."""
         gone = plans.roots_to_remove(state, epoch_seconds(self._clock))
         changes, steps, warnings = plans.root_changes(state, gone), list[Note](), list[Note]()
@@ -403,6 +412,19 @@ async def _store(attempt: Attempt, command: _Decision | None) -> None:
         if isinstance(result := await attempt.submit(command), Refused):
             raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
         _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
+
+
+def _with_intent(report: RevocationReport, request: Revoke, intent: _Intent) -> RevocationReport:
+    """Add the first steps and the warnings about the stolen identity, and mark a repetition."""
+    before, beginning = intent.before, intent.beginning
+    report = replace(report, warnings=(*map(_new_file, _outdated_files(before, request)), *report.warnings))
+    stolen = beginning.stolen if beginning else request.stolen and plans.repeated(before, request.stolen)
+    if stolen is None:
+        return report
+    steps = _first_steps(before, stolen) if beginning else []
+    warnings = plans.other_ways(before, stolen)
+    report = replace(report, steps=(*steps, *report.steps), warnings=(*warnings, *report.warnings))
+    return report if intent.has_begun else as_repetition(before, request.stolen or stolen, report)
 
 
 def _is_watched(state: CAState, leadership: Leadership) -> bool:
