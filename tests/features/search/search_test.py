@@ -10,7 +10,7 @@ from tests.features.search.situations import SITUATIONS, Situation
 from tests.features.search.world import World
 
 
-@pytest.mark.quick(cases=3)
+@pytest.mark.quick(cases=4)
 @pytest.mark.parametrize("name", SITUATIONS)
 async def test_no_short_story_breaks_a_rule(name):
     search = await Search(SITUATIONS[name]).run(SITUATIONS[name].quick)

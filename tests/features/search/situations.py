@@ -29,7 +29,7 @@ def _names(text):
 
 
 ALL = ", ".join(EVENTS)
-SITUATIONS = {
+SITUATIONS = {  # the quick tests search the first four
     "blocked": Situation.of("backup, front goes away, revoke", ALL, quick=1, slow=1),
     "withdrawn": Situation.of("revoke, backup, leader looks, front fails, leader looks", ALL, quick=0, slow=2),
     "roots": Situation.of(
@@ -38,19 +38,19 @@ SITUATIONS = {
         quick=2,
         slow=3,
     ),
-    "skips": Situation.of(
-        "front goes away, revoke",
-        "-skip-away, dismiss front, leader looks, front returns and fails, front returns and is slow, front goes away, "
-        "records are lost, revoke -service",
-        quick=3,
-        slow=5,
-    ),
     "failures": Situation.of(
         "front fails, revoke, backup, front goes away",
         "-skip-away, records are lost, restore, restore into new cluster, front returns and is slow, front is repaired, "
         "front goes away",
         quick=2,
         slow=4,
+    ),
+    "skips": Situation.of(
+        "front goes away, revoke",
+        "-skip-away, dismiss front, leader looks, front returns and fails, front returns and is slow, front goes away, "
+        "records are lost, revoke -service",
+        quick=3,
+        slow=5,
     ),
     "presence": Situation.of(
         "front is slow, db fails, revoke",
