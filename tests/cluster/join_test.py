@@ -31,36 +31,10 @@ from caserver.server.keys.keyring import Keyring
 from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.doubles.fakes import ManualClock
 from tests.testkit.judges.invariants import verifies
-from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, free_ports, keygen, run_cli, wait_for
+from tests.testkit.processes.cluster import MANAGEMENT, free_ports, keygen, run_cli, wait_for
+from tests.testkit.processes.joining import THREE, admin, invited, servers, started
 from tests.testkit.processes.secret_change import Load, roll
 from tests.testkit.processes.workload_agent import host
-
-THREE = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
-
-
-def servers(directory, secret, port, addresses=THREE, **settings):
-    names = [f"n{number}" for number in range(len(addresses))]
-    settings = {"acl": ACL_SETTINGS, "cluster_secret": secret, **(settings or {"tls": {"auto": True}})}
-    cluster = Cluster(directory, names, secret=secret, addresses=addresses, settings=settings)
-    for node in cluster:
-        node.extra = [f"-https-port={port}"]
-    return cluster
-
-
-def admin(cluster, *words):
-    assert main(words, {"CONSUL_HTTP_ADDR": cluster.answering[0].url, "CONSUL_HTTP_TOKEN": MANAGEMENT}) == 0
-
-
-def started(cluster):
-    cluster.start_ready()
-    for node in cluster:
-        wait_for("the first token", lambda: node.get("/v1/acl/token/self", token=MANAGEMENT).status == 200 or None)  # noqa: B023
-    return cluster
-
-
-def invited(cluster, file, *flags):
-    admin(cluster, "acl", "join-token", "create", "-service=web", f"-out={file}", *flags)
-    return file
 
 
 def join(file, state, services=("web",), runtime=SYSTEM, **flags):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from tests.cluster.join_test import admin, invited, servers, started
 from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import MANAGEMENT, free_ports, keygen, wait_for
+from tests.testkit.processes.joining import admin, invited, servers, started
 from tests.testkit.processes.workload_agent import host
 
 NAMED = "web at 127.0.0."

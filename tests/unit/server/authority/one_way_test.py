@@ -114,7 +114,7 @@ def test_only_a_write_creates_an_attempt():
 def test_only_a_stored_revocation_writes_without_a_permission():
     found = places(lambda node, _: isinstance(node, ast.Name) and node.id == "OwnWrite")
 
-    assert found == {"authority/rotation/revocation.py": {"Revocations.look"}}
+    assert found == {"authority/rotation/revocation.py": {"Revocations.take_due_steps"}}
 
 
 def test_no_handler_looks_up_a_request_id():
