@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
@@ -118,10 +118,14 @@ class Receipts(Records):
 
     async def hand_over(self) -> None:
         """Tell the other servers that the receipts of this one are complete. It must not send a leaf any more."""
-        for _, each in list(self._known.values()):
-            if each.cache == self._process and not each.holder:
-                self._add(replace(each, cache="", at=self._next_time()))
+        self._close_caches({self._process})
         await self._exchange_with_all()
+
+    def _close_caches(self, processes: Collection[str]) -> None:
+        """Note that no further holder can get a leaf from the caches of these processes."""
+        for _, each in list(self._known.values()):
+            if each.cache in processes and not each.holder:
+                self._add(replace(each, cache="", at=self._next_time()))
 
     def since(self, number: int) -> ReceiptPage:
         """Return all records above a number as one page."""
@@ -131,11 +135,18 @@ class Receipts(Records):
         page = replace(page, tallies=tallies, contacts=tuple(self.contacts_after(number)), began_at=self._began_at)
         return self._with_reports(page, self._reports.after(number, self._number), with_notes=True)
 
-    def resume(self, page: ReceiptPage) -> None:
-        """Take a result of ``since`` from an earlier run of this server.
+    def resume(self, pages: Sequence[ReceiptPage]) -> None:
+        """Take the results of ``since`` from an earlier run of this server.
 
-        A machine may start with a wrong clock. So only the leaves of the page prove how much time has passed.
+        They name the readers of its cache, apart from those in the last second before a crash. So its cached leaves no
+        longer have unknown readers.
         """
+        for page in pages:
+            self._resume(page)
+        self._close_caches({page.process for page in pages})
+
+    def _resume(self, page: ReceiptPage) -> None:
+        """A machine may start with a wrong clock. So only the leaves of the page prove how much time has passed."""
         self._expiry_max = max((leaf.not_before for leaf in (*page.receipts, *(page.pod_receipts or ()))), default=0)
         self._began_at = page.began_at or self._began_at
         self._merge_head(page)

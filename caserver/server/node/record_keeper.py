@@ -25,7 +25,7 @@ from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState
 
-PAUSE = 1.0  # seconds between two writes; a crash of all servers can lose the records of this time
+PAUSE = 1.0  # seconds between two writes; a crash can lose the records of this time
 RETRY = 30.0  # seconds after a failed write
 
 _log = structlog.get_logger("caserver.holders")
@@ -53,8 +53,7 @@ class RecordKeeper:
             _log.warning("ignoring the stored records of holders", file=HOLDERS_FILE, error=str(exc))
             return
         self._has_loaded = bool(pages)
-        for page in pages:
-            self._receipts.resume(page)
+        self._receipts.resume(pages)
 
     async def run(self) -> None:
         """Call ``save`` after each change, until cancelled."""

@@ -216,7 +216,7 @@ async def test_the_clock_at_the_start_drops_nothing_from_a_large_file(machine, h
     before.presence.close_lapsed()
     machine.clock.set_wall(hours * HOUR)
 
-    servers.tables["n2"].resume(before.since(0))
+    servers.tables["n2"].resume([before.since(0)])
 
     page = servers.tables["n2"].since(0)
     assert {len(page.receipts), len(page.reports), len(page.contacts), page.tallies[0].leaves} == {1100}
