@@ -10,6 +10,7 @@
   ``fault_checks``: makes a finding of each.
 * ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.
   ``lost_hosts``: agents that call as hosts which a restore has lost.
+  ``holder_states``: the four states that people see.
   ``algorithms``: what is post-quantum. ``issuer``: whether the issuer URL leads to a server.
 
 This wing may import ``pki``, ``common`` and ``errors``.

@@ -34,7 +34,8 @@ def check_chains(facts: Facts) -> list[Check]:
     if holders["Confirmed"] and not (holders["Written"] or holders["Unable"]):
         of_former = finding("ChainsDoubtful", "chains", chains.result, _ending_old_roots(_ALL_CONFIRMED, found.subject))
     else:
-        remedy = _ending_old_roots(f"no holder is known to be behind: {holder_counts(holders)}", found.subject)
+        evidence = ": ".join(filter(None, ["no holder is known to be behind", holder_counts(holders)]))
+        remedy = _ending_old_roots(evidence, found.subject)
         of_former = finding(_UNREACHED, "chains", chains.result, remedy, fails_at=chains.fails_at)
     return [of_former, of_active] if of_active.remedy else [of_former]
 

@@ -292,7 +292,7 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     total = status["Joined"]
     if away := status.get("Away"):
         hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
-        text = f"{away} of {total} {'is' if away == 1 else 'are'} away{_host_names(hosts, away)}"
+        text = f"{away} of {total} {'is' if away == 1 else 'are'} offline{_host_names(hosts, away)}"
         yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
         silent = status["Silent"]
@@ -300,7 +300,7 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
         remedy = _return_or_delete(hosts, silent)
         yield finding("HostsSilent", "hosts", f"{silent} of {total} have not logged in for an hour", remedy)
     elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
-        text = f"{unknown} of {total} may be away, or may still reconnect; look again in a minute"
+        text = f"{unknown} of {total} may be offline, or may still reconnect; look again in a minute"
         yield finding("HostsAway", "hosts", text)
 
 
@@ -322,9 +322,10 @@ def _return_or_delete(hosts: list[HostAnswer], count: int) -> Remedy | None:
 
 
 def _host_counts(status: HostsStatus) -> str:
-    absent = {"vanished": status.get("Vanished"), "gone": status.get("Gone"), "unknown": status.get("Unknown")}
+    offline = status.get("Vanished", 0) + status.get("Gone", 0) + status.get("RunOnce", 0)
+    absent = {"offline": offline, "unknown": status.get("Unknown")}
     counts = [f"{count} {word}" for word, count in absent.items() if count]
-    return f"{status['Joined']} joined, {', '.join(counts) or 'none is silent'}"
+    return f"{status['Joined']} joined, {', '.join(counts) or 'none is offline'}"
 
 
 def _host_names(hosts: list[HostAnswer], total: int) -> str:

@@ -210,7 +210,7 @@ CODES = READY_CODES | {
         WARNING,
     ),
     "RevocationBlocked": Code(
-        "A revocation that began now would wait for holders that fail or are away.",
+        "A revocation that began now would wait for holders that fail, or for agents that are offline.",
         run("holders", to="list these holders with their remedies"),
         WARNING,
     ),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 from math import ceil
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
+from caserver.common.holder_names import short_name
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
+from caserver.health.holder_states import HolderState, state_of
 from caserver.pki.checks import Check
 from caserver.remedies import Remedy, outside, received, run, wait
 
@@ -20,7 +22,8 @@ if TYPE_CHECKING:
 
 FINISHING_LEVEL = 5  # from this cluster level on, the leader finishes a revocation, and stores skips and dismissals
 URGENT = timedelta(days=1)  # a holder that breaks later gets a warning, as in the alerts
-_UNREPORTED_NAMED = 10  # holders that cannot report; each leaf that somebody has fetched by hand makes one
+_SKEW = timedelta(minutes=1)  # by which the clock of a command may differ from that of the servers
+_UNREPORTED_NAMED = 10  # holders that cannot report
 _PARTNERS_NAMED = 10
 _NAMED = 3  # holders in a line about many
 _IN_SECONDS = 180  # longer durations are shown in minutes
@@ -42,22 +45,27 @@ def vanished_text(count: int) -> str:
     return "1 holder on a vanished machine" if count == 1 else f"{count} holders on vanished machines"
 
 
-def after_failure(holder: Straggler) -> str:
-    """Return words to append for a holder that has been silent since a failure; empty for any other holder."""
-    failure = holder.get("LastFailure")
-    return f", after {failure}" if failure and failure != holder["Reason"] else ""
+def titles(holders: Sequence[Straggler], total: int = 0) -> str:
+    """Name the first holders in one line, and count the others of ``total``."""
+    return _first([_title(holder) for holder in holders], total)
 
 
 def names_of(group: HolderGroup) -> str:
-    """Name the first holders of a member with ``Total``, ``Vanished`` and ``Named`` in one line."""
-    names = [
-        f"{holder['Service']} on {holder['Holder']} ({holder['Reason']}{after_failure(holder)})"
-        for holder in group["Named"][:_NAMED]
-    ]
-    more = group["Total"] - group["Vanished"] - len(names)
-    names += [f"{more} more"] if more else []
-    names += [vanished_text(group["Vanished"])] if group["Vanished"] else []
-    return ", ".join(names)
+    """Like ``titles``, for a member with ``Total``, ``Vanished`` and ``Named``, and with the state of each holder."""
+    named = _first(
+        [f"{_title(each)} ({state_of(each)})" for each in group["Named"]], group["Total"] - group["Vanished"]
+    )
+    return ", ".join(filter(None, [named, vanished_text(group["Vanished"]) if group["Vanished"] else ""]))
+
+
+def _title(holder: Straggler) -> str:
+    name = short_name(holder["Holder"]) if "ID" in holder else holder["Holder"]  # an older server needs the whole name
+    return f"{holder['Service']} on {name}"
+
+
+def _first(names: Sequence[str], total: int) -> str:
+    more = max(total, len(names)) - len(names[:_NAMED])
+    return ", ".join([*names[:_NAMED], *([f"{more} more"] if more else [])])
 
 
 def _blocker_names(blockers: Blockers) -> str:
@@ -65,16 +73,22 @@ def _blocker_names(blockers: Blockers) -> str:
 
 
 def check_holders(found: Holders, now: datetime) -> list[Check]:
-    """Name each holder that fails or would break. If there is none, count the others."""
+    """Name each holder that fails or would break. If there is none, count the others.
+
+    A leaf that was fetched once causes no warning while it works.
+    """
     reported = [each for each in found["Holders"] if each["IsFailing"] or each["IsAtRisk"]]
-    others = [each for each in found["Holders"] if _may_break(each) and each not in reported]
+    unreported = [each for each in found["Holders"] if _may_break(each) and each not in reported]
+    left_behind = [each for each in unreported if _is_left_behind(each, now)]
+    others = [each for each in unreported if not (each in left_behind or each.get("IsFetchedOnce"))]
     checks = [_check_holder(each, now) for each in (*reported, *others[:_UNREPORTED_NAMED])]
     if more := found["Failing"] - sum(each["IsFailing"] for each in reported):
         checks.append(_with_grace(finding("HolderFails", "holders", f"{more} more report a failure"), found, now))
-    if more := found["HoldersBehind"] - sum(each["IsBehind"] for each in (*reported, *others[:_UNREPORTED_NAMED])):
-        is_stuck = len(others) > _UNREPORTED_NAMED or found["AtRisk"] > sum(each["IsAtRisk"] for each in reported)
-        checks += [finding("HolderBehind", "holders", f"{more} more are behind")] if is_stuck else []
+    if more := len(others[_UNREPORTED_NAMED:]) + found["AtRisk"] - sum(each["IsAtRisk"] for each in reported):
+        checks.append(finding("HolderBehind", "holders", f"{more} more are behind"))
     checks += [
+        *_check_left_behind(left_behind),
+        *_check_reloads(found),
         *check_unattended(found),
         *_check_vanished(found),
         *_check_unseen(found, "PortClosed"),
@@ -84,9 +98,34 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
     ]
     if found["Unknown"]:
         checks.append(finding("HoldersUnknown", "holders", f"it is unknown who needs an old root: {found['Unknown']}"))
-    if not checks:
-        checks = [Check("holders", holder_counts(found) + (f", {more} still moving" if more else ""))]
-    return checks + _check_unverified(found)
+    return (checks or [Check("holders", holder_counts(found) or "none has a leaf")]) + _check_unverified(found)
+
+
+def _is_left_behind(holder: Straggler, now: datetime) -> bool:
+    """Return whether a change has gone on without a holder that is out of contact, as after a skip."""
+    is_broken = holder["BreaksAt"] is not None and datetime.fromisoformat(holder["BreaksAt"]) <= now + _SKEW
+    return is_broken and holder.get("Presence") in {"away", "unknown"}
+
+
+def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
+    """Give all skipped holders one warning."""
+    if not holders:
+        return []
+    text = f"offline, and without the present roots: {titles(holders)}"
+    remedy = outside(
+        "if such a program still runs, start its agent, or fetch its leaf and the roots again; otherwise do nothing, "
+        "and this warning ends when its leaf expires"
+    )
+    return [finding("HolderBehind", "holders", text, remedy)]
+
+
+def _check_reloads(found: Holders) -> list[Check]:
+    """Warn of programs that may have missed a withdrawal, because their agent only writes files."""
+    named = found.get("Unverified", {}).get("Named", ())
+    if not (holders := [holder for holder in named if holder.get("LacksReload") and holder["Risk"]]):
+        return []
+    text = f"{titles(holders)}: {holders[0]['Problem']}; {holders[0]['Risk']}"
+    return [finding("HolderBehind", "holders", text, outside(holders[0]["Remedy"]))]
 
 
 def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
@@ -97,13 +136,9 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 def _check_unserved(found: Holders) -> list[Check]:
     if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
         return []
-    text = f"no agent has given the present roots to {_names(behind)}"
+    text = f"no agent has given the present roots to {titles(behind)}"
     remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
     return [finding("HolderBehind", "holders", text, outside(remedy))]
-
-
-def _names(holders: list[Straggler]) -> str:
-    return names_of({"Named": holders, "Total": len(holders), "Vanished": 0})
 
 
 def _check_unsure(found: Holders) -> list[Check]:
@@ -113,7 +148,7 @@ def _check_unsure(found: Holders) -> list[Check]:
     ]
     if not unsure:
         return []
-    text = f"it is not known yet whether these holders run: {_names(unsure)}"
+    text = f"it is not known yet whether these holders run: {titles(unsure)}"
     return [finding("HoldersUnknown", "holders", text, wait(60, until="their agents have had the time to connect"))]
 
 
@@ -135,29 +170,42 @@ def _check_unseen(found: Holders, code: str) -> list[Check]:
     unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == code]
     if not unseen:
         return []
-    names = first_few([f"{holder['Service']} on {holder['Holder']}" for holder in unseen])
-    return [finding(code, "holders", f"{names}: {unseen[0]['Problem']}", outside(unseen[0]["Remedy"]))]
+    return [finding(code, "holders", f"{titles(unseen)}: {unseen[0]['Problem']}", outside(unseen[0]["Remedy"]))]
 
 
 def _check_unverified(found: Holders) -> list[Check]:
     """Name the holders whose programs may have other roots than their files. That is usual, and no warning."""
-    if not found.get("Unverified", {}).get("Total"):
+    if not (group := found.get("Unverified")) or not group["Total"]:
         return []
-    return [Check("unverified", f"nobody has seen which roots these programs use: {names_of(found['Unverified'])}")]
+    names = titles(group["Named"], group["Total"])
+    return [Check("unverified", f"no check has seen which roots these programs use: {names}")]
 
 
-def holder_counts(found: Holders) -> str:
-    """Count the holders that are not behind."""
-    counts = f"{found['Confirmed']} confirmed, {found['Written']} only written, {found['Unable']} unable to report"
-    return counts + partners_among_unable(found)
+def holder_counts(found: Holders | RevocationStatus, skipped: int = 0) -> str:
+    """Count the holders by their states. A revocation, or an older server, counts only those that are not behind."""
+    holders = cast("Holders", found)
+    states = holders.get("States")
+    counts = {
+        HolderState.CURRENT: found["Confirmed"] + found["Written"] + found["Unable"],
+        HolderState.OFFLINE: skipped,
+    }
+    if states:
+        counts = dict(
+            zip(HolderState, (states["Failing"], states["Offline"], states["Updating"], states["Current"]), strict=True)
+        )
+    parts = {state: f"{counts[state]} {state}" for state in reversed(HolderState) if counts.get(state)}
+    if HolderState.CURRENT in parts and "Verified" in found:
+        checked = min(holders["Checked"]["Total"] if states else found["Verified"], counts[HolderState.CURRENT])
+        parts[HolderState.CURRENT] += f" ({checked or 'none'} checked)"
+    gone = [f"{found['Gone']} dismissed or shut down"] if found.get("Gone") else []
+    return ", ".join([*parts.values(), *gone]) + partners_among_unable(found)
 
 
 def partners_among_unable(found: Holders | RevocationStatus) -> str:
-    """Name the partners that cannot report, in parentheses, because no list of hosts or services has them."""
+    """Name the partners that cannot report, because no list of hosts or services has them."""
     if not (partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]):
         return ""
-    unnamed = found["Unable"] - len(partners)
-    return f" ({', '.join(partners)}{f' and {unnamed} more' if unnamed else ''})"
+    return f"; no report comes from {', '.join(partners)}"
 
 
 def is_anyone_behind(found: Holders) -> bool:
@@ -242,10 +290,12 @@ def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
     if files := waits["FilePartners"]:
         yield f"for your new files at {', '.join(files)}"
     if blockers := found.get("Blockers"):
-        if blockers["Total"] or blockers["Unknown"]:
+        if lasting_blockers(blockers)["Total"] or blockers["Unknown"]:
             yield "for the holders above"
+        if any(holder.get("IsFetchedOnce") for holder in blockers["Named"]):
+            yield "for your decision on the leaves that were fetched once"
         if blockers["Unsure"]:
-            yield f"for any holder that turns out to be away (the presence of {blockers['Unsure']} is not known yet)"
+            yield f"for any holder that turns out to be offline ({blockers['Unsure']} may still reconnect)"
         return
     if found["Failing"] or found["AtRisk"]:
         yield "for the holders above"
@@ -253,25 +303,33 @@ def _further_waits(found: Holders, waits: RevocationWaits) -> Iterator[str]:
         yield "until you renew any leaf that was fetched by hand"
 
 
+def lasting_blockers(blockers: Blockers) -> Blockers:
+    """Return the blockers without the leaves that were fetched once. Those come last, so unnamed holders are like them."""
+    named = [holder for holder in blockers["Named"] if not holder.get("IsFetchedOnce")]
+    if len(named) == len(blockers["Named"]):
+        return blockers
+    total = len(named) + blockers["Vanished"]
+    return {**blockers, "Named": named, "Total": total, "Skippable": blockers["Skippable"] - blockers["Total"] + total}
+
+
 def check_blockers(found: Holders) -> list[Check]:
     """Warn if a revocation that began now would not finish. Vanished machines alone have their own warning."""
-    blockers = found.get("Blockers")
-    if not (blockers and found["Revocation"]) or (
-        blockers["Total"] == blockers["Vanished"] and not blockers["Unknown"]
-    ):
+    if not (found.get("Blockers") and found["Revocation"]):
+        return []
+    blockers = lasting_blockers(found["Blockers"])
+    if blockers["Total"] == blockers["Vanished"] and not blockers["Unknown"]:
         return []
     text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
     is_one = blockers["Total"] + bool(blockers["Unknown"]) == 1
     return [finding("RevocationBlocked", "revocation", text, _first_remedy(blockers) if is_one else None)]
 
 
-def _first_remedy(blockers: Blockers, *, goes_on: bool = False) -> Remedy:
-    """Return the remedy of the first blocker. If the sentence ``goes_on``, backticks show where its command ends."""
+def _first_remedy(blockers: Blockers) -> Remedy:
+    """Return the remedy of the first blocker."""
     if blockers["Named"]:
         holder = blockers["Named"][0]
         text, command = holder["Remedy"], holder.get("Command", "")
-        text = f"{text.removesuffix(f': {command}')} `{command}`" if command and goes_on else text
-        return received(f"for {holder['Service']} on {holder['Holder']}, {text}", command)
+        return received(f"for {_title(holder)}, {text}", command)
     if blockers["Vanished"]:
         dismissal = run("holders dismiss -vanished")
         return outside("start the vanished machines").otherwise(dismissal, "only if they no longer run")
@@ -294,7 +352,14 @@ def revocation_remedy(revocation: RevocationStatus) -> Remedy:
     if blockers["Total"] > blockers["Skippable"] or blockers["Unknown"]:
         return _first_remedy(blockers)
     skip = run("revoke -continue -skip-away")
-    return _first_remedy(blockers, goes_on=True).otherwise(skip, "only if the holders that are away cannot return now")
+    return outside(f"for the offline holders, {return_of(blockers)}").otherwise(skip, "only if they cannot return now")
+
+
+def return_of(blockers: Blockers) -> str:
+    """Say how the offline ones among these holders come back."""
+    once = [holder.get("IsFetchedOnce") for holder in blockers["Named"] if holder["IsSkippable"]]
+    steps = [] if once and all(once) else ["start the agent"]
+    return " or ".join(steps + (["repeat the command that fetched the leaf"] if any(once) else []))
 
 
 def revocation_facts(revocation: RevocationStatus) -> Iterator[tuple[str, str]]:

@@ -20,7 +20,7 @@ AFTER = {
     "caserver server -dev": "until caserver roots -format=pem | grep -q BEGIN; do :; done",
     "caserver workload -service=api": "until [ -e web/cert.pem -a -e api/cert.pem ]; do sleep 0.1; done",
     "openssl s_server": "until (exec 3<>/dev/tcp/localhost/8443); do sleep 0.1; done",
-    "kill ": "wait",
+    "kill $(jobs -p)": "wait",
     "bao server": "until curl -fs 127.0.0.1:8200/v1/sys/health; do sleep 0.1; done",
     "for n in 1 2 3; do\n": "for n in 1 2 3; do until (exec 3<>/dev/tcp/127.0.0.$n/8501); do sleep 0.1; done; done",
     "caserver doctor": "until caserver status; do :; done",

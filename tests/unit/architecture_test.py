@@ -92,6 +92,7 @@ ROOMS = {
         "join_string",
         "joining_again",
         "file_remedies",
+        "holder_names",
         "holder_times",
         "host_times",
         "pod_times",

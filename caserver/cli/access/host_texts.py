@@ -9,35 +9,21 @@ from typing import TYPE_CHECKING, Literal
 
 from caserver.cli.access.texts import AccessPrinter, labelled
 from caserver.cli.frame.own_flags import with_own_flags
-from caserver.cli.printers.colour import Colour, paint
-from caserver.cli.printers.lists import Listing, by_name, relative, seconds_since, short_ids, span
+from caserver.cli.printers.lists import Listing, by_name, seconds_since, short_ids, span
 from caserver.cli.printers.output import counted
+from caserver.cli.printers.states import painted
 from caserver.common.host_times import SILENT_AFTER
-from caserver.common.text.quoting import first_few
+from caserver.health.holder_states import HolderState, state_of
 
 if TYPE_CHECKING:
     from caserver.common.answers.hosts import HostAnswer
 
 Row = tuple[str, object]  # label and value
 
-# States and presences, with their meanings.
-_WORDS = {
-    "failing": (Colour.BAD, "the workload agent of the host reports an error, or has a service without a grant."),
-    "cloned": (Colour.WARNING, "several machines use the key of the host."),
-    "silent": (Colour.WARNING, "the host has not logged in for more than an hour."),
-    "behind": (Colour.WARNING, "the host has not confirmed the latest change of its certificates."),
-    "waiting": (Colour.WARNING, "the servers know no leaf of the host. If that lasts, read the log of its agent."),
-    "left": (
-        Colour.GOOD,
-        "its agent has reported a shutdown. The host ends by itself, unless the machine starts again.",
-    ),
-    "ok": (Colour.GOOD, ""),
-    "away": (
-        Colour.WARNING,
-        "its agent is out of contact. Its programs may still run, so a revocation waits for them.",
-    ),
-    "gone": (Colour.GOOD, "the machine has shut down, or was dismissed. No change waits for it until it calls again."),
-    "unknown": (Colour.WARNING, "the servers do not know yet, as after a start or an election."),
+_ABSENCES = {
+    "away": "its agent is out of contact",
+    "gone": "it has shut down, or was dismissed",
+    "unknown": "it may still reconnect after a change among the servers",
 }
 
 
@@ -66,7 +52,8 @@ class HostPrinter(AccessPrinter):
 
     def details(self, host: HostAnswer, now: datetime | None) -> str:
         """Return the text of ``hosts read``."""
-        return labelled([*_members(host, "Name", "ID"), ("State", _state(host, now) or "unknown"), *self._rows(host)])
+        state = "; ".join(filter(None, _state(host, now)))
+        return labelled([*_members(host, "Name", "ID"), ("State", state), *self._rows(host)])
 
     def description(self, host: HostAnswer) -> Iterable[Row]:
         """Yield the description, if there is one."""
@@ -125,42 +112,54 @@ def _members(host: HostAnswer, *names: Literal["ID", "Name", "JoinToken", "Join"
     return [(name, host[name]) for name in names if name in host]
 
 
-def _state(host: HostAnswer, now: datetime | None) -> str:
-    """Return the worst problem of a host in a word. Without contact and without a known problem, it is empty."""
+def _state(host: HostAnswer, now: datetime | None) -> tuple[str, str]:
+    """Return the state of a host and its cause. A host is as far as the most urgent one of its services."""
     if not host["Joined"]:
         has_expired = (seconds_since(host.get("ExpirationTime"), now) or 0) > 0
-        return "expired" if has_expired else "invited"
+        return "expired" if has_expired else "invited", ""
+    if "KeptUntil" in host:
+        return HolderState.OFFLINE, "it has shut down, and ends by itself"
+    found = [*_causes(host, now)]
+    return next((each for state in HolderState for each in found if each[0] == state), (HolderState.CURRENT, ""))
+
+
+def _causes(host: HostAnswer, now: datetime | None) -> Iterator[tuple[str, str]]:
+    if absence := _absence(host, now):
+        yield HolderState.OFFLINE, absence
+    for problem in host.get("Problems", ()):
+        yield state_of(problem), f"{problem['Service']}: {problem['Problem']}"
+    if len(host.get("Machines", ())) > 1:
+        yield HolderState.FAILING, "several machines use its key"
+    if host.get("LacksLeaf"):
+        yield HolderState.UPDATING, "it has no leaf yet"
+
+
+def _absence(host: HostAnswer, now: datetime | None) -> str:
+    """Return why a host is out of contact; empty if it is not."""
+    presence = host.get("Presence", "")
     silence = seconds_since(host.get("LastProofTime", host["CreateTime"]), now) or 0
-    applies = {
-        "left": "KeptUntil" in host,
-        "failing": any(problem["IsFailing"] for problem in host.get("Problems", ())),
-        "cloned": len(host.get("Machines", ())) > 1,
-        "silent": host.get("Presence", "unknown") == "unknown" and silence > SILENT_AFTER,
-        "behind": bool(host.get("Problems")),
-        "waiting": host.get("LacksLeaf", False),
-        "ok": host.get("Presence", "connected") == "connected",
-    }
-    return next((state for state, is_so in applies.items() if is_so), "")
+    if presence in {"", "unknown"} and silence > SILENT_AFTER:
+        return f"it has not logged in for {span(silence)}"
+    seconds = seconds_since(host.get("AwaySince"), now)
+    if host.get("RunsOnce"):
+        return "it has run with -once" + ("" if seconds is None else f", {span(max(seconds, 0))} ago")
+    return _ABSENCES.get(presence, "") + ("" if seconds is None else f" for {span(max(seconds, 0))}")
 
 
-def _counted_as(host: HostAnswer, now: datetime | None) -> str:
+def _counted_as(host: HostAnswer, state: str) -> str:
     """Return the presence of a host that ends by itself and needs no line of its own; empty for any other host."""
-    state = _state(host, now)
-    if state == "left":
+    if "KeptUntil" in host:
         return "gone"
-    is_routine = host.get("Ephemeral") and state not in {"failing", "cloned"}
+    is_routine = host.get("Ephemeral") and state != HolderState.FAILING
     return host["Presence"] if is_routine and host.get("Presence") in {"away", "gone"} else ""
 
 
-def _painted(word: str) -> str:
-    return paint(word, _WORDS[word][0]) if word in _WORDS else word
-
-
-def _contact(host: HostAnswer, now: datetime | None) -> str:
-    if "Presence" not in host:
-        return relative(host.get("LastContact") or host.get("LastProofTime"), now)
-    seconds = seconds_since(host.get("AwaySince"), now)
-    return _painted(host["Presence"]) + ("" if seconds is None else f" for {span(max(seconds, 0))}")
+def _checked(host: HostAnswer) -> str:
+    """The state "current" must not claim more than was seen."""
+    if not host["Joined"]:
+        return ""
+    is_seen = host.get("Presence") == "connected" and host.get("Confirmed") and not host.get("Unverified")
+    return "yes" if is_seen else "no"
 
 
 def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bool) -> Listing:
@@ -168,27 +167,20 @@ def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bo
     ids = short_ids(host["ID"] for host in hosts)
     failing: list[tuple[str, ...]] = []
     others: list[tuple[str, ...]] = []
-    words = set[str]()
     unlisted = Counter[str]()
     for host in hosts:
-        if not lists_all and (presence := _counted_as(host, now)):
+        state, cause = _state(host, now)
+        if not lists_all and (presence := _counted_as(host, state)):
             unlisted[presence] += 1
             continue
-        state = _state(host, now)
-        words |= {state, host.get("Presence", "")}
-        row = host.get("Name", ""), ids[host["ID"]], ", ".join(host["Services"]), _painted(state), _contact(host, now)
-        (failing if state == "failing" else others).append(row)
+        row = host.get("Name", ""), ids[host["ID"]], ", ".join(host["Services"]), painted(state), _checked(host), cause
+        (failing if state == HolderState.FAILING else others).append(row)
+    doctor = f"For the remedies, run `{with_own_flags('caserver doctor')}`, or give a name to `caserver hosts read`."
     return Listing(
-        (
-            "Name",
-            "ID",
-            "Services",
-            "State",
-            "Presence" if any("Presence" in host for host in hosts) else "Last Contact",
-        ),
+        ("Name", "ID", "Services", "State", "Checked", "Cause"),
         [*by_name(failing), *by_name(others)],
         "No host is connected." if hosts else "There is no host. See how to invite one with: caserver invite -h",
-        [*_counts(unlisted), *_unverified(hosts), *_meanings(words)],
+        [*_counts(unlisted), *([doctor] if failing else [])],
         prose=("Services",),
     )
 
@@ -201,22 +193,3 @@ def _counts(unlisted: Counter[str]) -> Iterator[str]:
         yield f"Gone: {counted(gone, 'machine')}, shut down or dismissed."
     if unlisted:
         yield f"Such hosts end with their leaves. To list them, as after a theft, run: {with_own_flags('caserver hosts -all')}"
-
-
-def _unverified(hosts: list[HostAnswer]) -> Iterator[str]:
-    """The state "ok" must not claim more than was seen."""
-    unseen = (host for host in hosts if host.get("Unverified") and host.get("Presence") == "connected")
-    if names := sorted(host.get("Name") or host["ID"] for host in unseen):
-        yield f"Not verified: {first_few(names)}. No check has seen which roots their programs use."
-
-
-def _meanings(words: set[str]) -> list[str]:
-    notes = [f"{word}: {meaning}" for word, (_, meaning) in _WORDS.items() if meaning and word in words]
-    return (
-        [
-            *notes,
-            f"For details and remedies, run `{with_own_flags('caserver doctor')}`, or give a name to `caserver hosts read`.",
-        ]
-        if notes
-        else []
-    )

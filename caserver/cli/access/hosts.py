@@ -247,7 +247,7 @@ COMMANDS = (
     ),
     acl_command(
         "hosts",
-        "List the hosts with their services, state and presence. Failing hosts come first. "
+        "List the hosts with their services and states, as in `caserver holders`. Failing hosts come first. "
         "The list includes invited hosts that have not joined yet.",
         "hosts",
         partial(list_hosts, printer=_PLAIN),

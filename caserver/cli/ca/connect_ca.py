@@ -36,7 +36,7 @@ TOP_LEVEL: Mapping[str, object] = {
     "CreateIndex": 0,
     "ModifyIndex": 0,
 }
-_BY_HAND = "Nothing renews this leaf. After a change of the root, `rotate -wait` and `revoke` wait until you repeat this command."
+_BY_HAND = "Nothing renews this leaf."
 FORCE = "ForceWithoutCrossSigning"
 
 

@@ -9,7 +9,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from caserver.cli.ca.blockers import awaited_blockers, rotation_blockers, skip_advice
 from caserver.cli.ca.command_lines import Retry, next_line
 from caserver.cli.ca.holder_narrator import WaitNarrator, progress_shown, teller
-from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, unknown_holders, without_repeats
+from caserver.cli.ca.holder_texts import (
+    BEHIND,
+    HolderPrinter,
+    after_progress,
+    left_out,
+    unknown_holders,
+)
 from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Rotation, holders_of
 from caserver.cli.ca.told import Told
@@ -26,7 +32,7 @@ if TYPE_CHECKING:
 
 SKIP_AWAY = Flag(
     "skip-away",
-    "With -wait: do not wait for holders that are away, unless their last report was a failure. They catch up when they return.",
+    "With -wait: do not wait for holders that are offline. They catch up when they return.",
     takes=Takes.NOTHING,
 )
 TOO_OLD = "-wait needs a server of release 0.4.0; upgrade it, or leave out -wait"
@@ -62,6 +68,8 @@ def wait_for_holders(
     printer: HolderPrinter,
     before: Holders | None = None,
     warnings: Sequence[str] = (),
+    *,
+    is_cross_signed: bool = False,
 ) -> Holders:
     """Do -wait."""
     read = partial(holders_of, api, TOO_OLD)
@@ -75,6 +83,7 @@ def wait_for_holders(
             again=again,
             before=before,
             warnings=warnings,
+            is_cross_signed=is_cross_signed,
         )
 
 
@@ -88,6 +97,7 @@ def follow(
     again: str = _AGAIN,
     before: Holders | None = None,
     warnings: Sequence[str] = (),
+    is_cross_signed: bool = False,
 ) -> Holders:
     """Return the holders when none is awaited or unknown, or when they have stalled. Print the result.
 
@@ -102,8 +112,10 @@ def follow(
     narrator = WaitNarrator(tell)
     retry = Retry(again)
     if (before := escaped(before)) and "Blockers" in before:
-        blockers = awaited_blockers(before["Blockers"], skips_away=skips_away)
-        narrator.announce(rotation_blockers(before, retry, skips_away=skips_away), blockers)
+        blockers = awaited_blockers(before["Blockers"], skips_away=skips_away, is_cross_signed=is_cross_signed)
+        narrator.announce(
+            rotation_blockers(before, retry, skips_away=skips_away, is_cross_signed=is_cross_signed), blockers
+        )
     rotation = look()
     wait = Wait(rotation.progress, pause, narrator)
     while not wait.has_stalled and (rotation.progress.moving or not rotation.progress.is_complete):
@@ -124,12 +136,10 @@ def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter, told: Told
     behind = [holder for holder in progress.named if holder["IsBehind"] and not progress.is_complete]
     found = printer.listed(behind, progress.awaited, BEHIND, vanished=rotation.vanished, told=told)
     found += told.news(unknown_holders(rotation.answer["Unknown"], "the old root"))
-    found = without_repeats(found + left_out(rotation.skipped, rotation.cut_off))
+    found += left_out("These holders still lack the new root:", rotation.skipped, rotation.cut_off)
     if not progress.is_complete:
         found += told.news(
             [_FOLLOW.format(with_own_flags("caserver status -watch")), *skip_advice(rotation.away, retry)]
         )
     unattended = [warning(f"{check.result}; {check.remedy}.") for check in check_unattended(rotation.answer)]
-    return "\n" + "\n\n".join(
-        filter(None, [*found, "\n".join([*warnings, *unattended]), printer.rotation_summary(rotation)])
-    )
+    return after_progress(found, [*warnings, *unattended, printer.rotation_summary(rotation)])

@@ -1,4 +1,4 @@
-"""``caserver holders``: list the holders that need attention, and dismiss those that no longer run."""
+"""``caserver holders``: list the holders with their states, and dismiss those that no longer run."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import unsure
 from caserver.cli.ca.follow import SKIP_AWAY, Following, is_done, wait_for_holders
-from caserver.cli.ca.holder_texts import HolderPrinter, named, unknown_holders
-from caserver.cli.ca.holders import holders_of, name_of
+from caserver.cli.ca.holder_texts import HolderPrinter, group_of, merged, paragraphs, unknown_holders, vanished_advice
+from caserver.cli.ca.holders import holders_of
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.calls.levels import cluster_level, require_level
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _FAILURE = Action("dismiss the holder")
 _PRINTER = HolderPrinter()
 _FORMAT = format_flag("text", "json")
-_NOBODY: HolderGroup = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
+_USUAL = frozenset({"Verified", "Delivered", "OlderAgent", "NoReports", "Moving"})  # reasons
 
 
 def _list(parsed: Parsed, environ: Mapping[str, str]) -> int:
@@ -42,36 +42,32 @@ def _list(parsed: Parsed, environ: Mapping[str, str]) -> int:
 
 
 def _list_text(report: Holders) -> str:
-    away = report.get("Away", _NOBODY)
-    holders: dict[tuple[str, str], Straggler] = {}
-    for holder in (*report["Holders"], *report.get("CutOff", _NOBODY)["Named"], *away["Named"]):
-        holders.setdefault(name_of(holder), holder)
-    totals = {"failing": report["Failing"], "behind": report["HoldersBehind"], "away": away["Total"]}
-    summary = ", ".join(f"{number} {state}" for state, number in totals.items() if number)
-    head = (
-        f"Holders that need attention: {summary}."
-        if summary
-        else "No holder is known to fail, or to be behind or away."
-    )
-    found = ["\n".join([head, *_PRINTER.counts(report)])]
-    found += _PRINTER.listed(list(holders.values()), max(totals.values()), "Holder", vanished=away["Vanished"])
-    found += named(_without(report.get("Unverified", _NOBODY), holders), "Holder that is not verified")
+    listed = [holder for holder in report["Holders"] if not holder.get("IsVanished")]
+    absent = report.get("Blockers"), report.get("CutOff"), report.get("Away")
+    group = merged(group_of(listed), *absent, report.get("Unverified"), report.get("Checked"))
+    if states := report.get("States"):
+        group["Total"] = states["Current"] + states["Updating"] + states["Failing"] + states["Offline"]
+    elif len(listed) < report["HoldersBehind"]:
+        group["Total"] = max(group["Total"], report["HoldersBehind"])
+    found = paragraphs(group, advised=[holder for holder in group["Named"] if _needs_action(holder)])
+    found += vanished_advice(group["Vanished"])
     found += unknown_holders(report["Unknown"], "an old root")
-    if "Blockers" not in report:
-        return "\n\n".join([*found, "The servers know who is away when all of them run release 0.5.0."])
-    return "\n\n".join(found + unsure(report["Blockers"]))
+    found += unsure(report["Blockers"]) if "Blockers" in report else []
+    return "\n\n".join(found + (_PRINTER.counts(report) or ["No holder is known."]))
 
 
-def _without(group: HolderGroup, shown: Mapping[tuple[str, str], Straggler]) -> HolderGroup:
-    """Return the holders of a group that the first table does not have."""
-    others = [holder for holder in group["Named"] if name_of(holder) not in shown]
-    unnamed = group["Total"] - group["Vanished"] - len(group["Named"])
-    return {"Total": len(others) + unnamed, "Vanished": 0, "Named": others}
+def _needs_action(holder: Straggler) -> bool:
+    """A leaf that was fetched once is normal, and so is a program without a check."""
+    if holder.get("IsFetchedOnce"):
+        return holder["IsBehind"] and not holder["KeepsWorking"]
+    if holder["Reason"] == "Written":
+        return holder.get("LacksReload", True)
+    return holder["Reason"] not in _USUAL
 
 
 def _dismiss(parsed: Parsed, environ: Mapping[str, str]) -> None:
     if bool(parsed.arguments) == parsed.switch("vanished"):
-        raise UsageError("give either the NAME of a holder, as `caserver holders` shows it, or -vanished")
+        raise UsageError("give either the ID or name of a holder, as `caserver holders` shows it, or -vanished")
     api = API(parsed, environ)
     require_level(cluster_level(api, _FAILURE), "`caserver holders dismiss`")
     is_plan = parsed.switch(DRY_RUN.name)
@@ -102,9 +98,9 @@ def _dismissed_text(dismissed: HolderGroup, *, is_plan: bool) -> str:
 COMMANDS = (
     Command(
         words="holders",
-        description="List the holders that are failing, behind, away or unverified. A holder is a host, pod "
-        "or other client that has a leaf; it counts once for each of its services. A holder is away while it is out of "
-        "contact with the servers. Its program may still run, so `revoke` and `rotate -wait` wait for it.",
+        description="List the holders. A holder is a host, pod or other client that has a leaf; it counts once for each of "
+        "its services. It is current, updating, failing or offline. The program of an offline holder may still run, so "
+        "`revoke` waits for it. The column Checked says whether a check has looked at the running program.",
         flags=api_flags(
             Flag("wait", "Wait like `caserver rotate -wait`, without a further rotation.", takes=Takes.NOTHING),
             SKIP_AWAY,
@@ -122,9 +118,7 @@ COMMANDS = (
         flags=api_flags(
             Flag("vanished", "Dismiss all ephemeral machines that are away.", takes=Takes.NOTHING), DRY_RUN, _FORMAT
         ),
-        subject=Subject(
-            "NAME", "the name or ID of a host, or a holder as `caserver holders` shows it, in quotes", is_optional=True
-        ),
+        subject=Subject("NAME", "the ID or the name of a holder, as `caserver holders` shows it", is_optional=True),
         run=_dismiss,
     ),
 )

@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
 _URGENT_REASONS = frozenset({"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "PartnerFile"})  # need an operator
-_SHOWN_EVERY = 5  # seconds between two lines of progress
+_SHOWN_EVERY = 60  # seconds between two lines of progress
+_SHORT_WAIT = 10  # seconds
 _BAR = 20  # characters
 _TOLD_MAX = 10  # lines about holders during a wait, and as many again about failing ones
 _HOLDERS_NAMED = 5  # in such a line
@@ -53,6 +54,7 @@ class WaitNarrator:
         self._lines = Counter[bool]()  # by whether the holders fail
         self._plans = set[tuple[str, str]]()  # steps, with the reasons of holders that move later by themselves
         self._timers = set[tuple[str, str]]()  # steps, with the causes
+        self._kinds: object = None  # of the awaited holders; a further line names a partner that alone is left
         self._next_line = 0.0  # seconds until a line of progress is due
 
     def begin(self) -> None:
@@ -61,9 +63,13 @@ class WaitNarrator:
 
     def announce(self, paragraphs: Sequence[str], blockers: HolderGroup) -> None:
         """Print who will block the wait, with the advice. The texts must be escaped."""
-        if paragraphs:
-            self._tell("\n" + "\n\n".join(self.told.news(paragraphs)) + "\n\n")
+        self.say_once(paragraphs)
         self.told.add_blockers(blockers)
+
+    def say_once(self, paragraphs: Sequence[str]) -> None:
+        """Print the paragraphs that were not printed yet."""
+        if news := self.told.news(paragraphs):
+            self._tell("\n" + "\n\n".join(news) + "\n\n")
 
     def forget_holders(self) -> None:
         """Let each holder be news again."""
@@ -80,7 +86,7 @@ class WaitNarrator:
             self._show_holders(progress)
         self._next_line -= seconds
         for timer in map(escaped, (progress.timers or ())[:1]):  # the longest; the others delay nothing
-            if (progress.step, timer["Cause"]) not in self._timers:
+            if _is_news(timer) and (progress.step, timer["Cause"]) not in self._timers:
                 self._timers.add((progress.step, timer["Cause"]))
                 self._tell(f"Waiting up to {timer['Seconds']} s: {timer['Text']}.")
         for holders in self._new_problems(progress):
@@ -88,7 +94,10 @@ class WaitNarrator:
 
     def _show_holders(self, progress: Progress) -> None:
         """Show how many holders are behind."""
-        is_due = self._next_line <= 0
+        partners = [partner_domain(holder) for holder in progress.named if is_partner(holder)]
+        kinds = partners, progress.awaited > len(partners), progress.timed_partners
+        is_due = self._next_line <= 0 or (bool(partners or progress.timed_partners) and kinds != self._kinds)
+        self._kinds = kinds
         line = _progress_line(progress)
         left = f" About {progress.window} s are left." if progress.window else ""
         update(f"{_bar(progress)}{line}{left}", line=line if is_due else "")
@@ -134,11 +143,18 @@ class WaitNarrator:
         return "\n  ".join([words.rstrip(), *commands]) if commands[1:] else words + (commands[0] or ".")
 
 
+def _is_news(timer: RevocationWait) -> bool:
+    """The step of the rotation has named the time for new leaves, and nobody wonders about a short pause."""
+    return timer["Cause"] != "Reissue" and timer["Seconds"] > _SHORT_WAIT
+
+
 def _title(holder: Straggler) -> str:
     return holder["Holder"] if is_partner(holder) else " on ".join(name_of(holder))
 
 
 def _is_worth_naming(holder: Straggler) -> bool:
+    if holder.get("IsFetchedOnce"):  # the result has it, with the line to type
+        return False
     return bool(holder.get("IsFailing")) or holder.get("Reason") in _URGENT_REASONS or _is_planned(holder)
 
 

@@ -1,96 +1,95 @@
-"""Tables and counts of holders. Each answer must be escaped."""
+"""The table of holders, its remedies, and the counts of their states. Each answer must be escaped."""
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holders import Rotation, shared_remedy
+from caserver.cli.ca.holders import Rotation, name_of, shared_remedy
 from caserver.cli.ca.told import Told
 from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, table
-from caserver.health.holders import after_failure, partners_among_unable, unserved, vanished_text
+from caserver.cli.printers.states import painted
+from caserver.common.holder_names import short_name
+from caserver.common.text.quoting import first_few
+from caserver.health.holder_states import HolderState, state_of
+from caserver.health.holders import holder_counts, titles, unserved, vanished_text
 
 if TYPE_CHECKING:
     from caserver.common.answers.holders import HolderGroup, Holders, Straggler
     from caserver.common.answers.revocation import RevocationStatus
 
 BEHIND = "Holder that is behind"
-_LEFT_OUT_MAX = 20  # rows of each table in a result; more would push the progress off the screen
+_ROWS_MAX = 20  # in a result; more would push the progress off the screen
 _COMMANDS_MAX = 10  # below one remedy
-_FAILED_BEFORE = (
-    "-skip-away does not skip it, because its last report was a failure; the log of its agent has the error."
-)
-_VANISHED = "ephemeral machines are out of contact; only if they no longer run, run: "
+_IDS_MAX = 3  # before one remedy
+_ORDER = {state.value: place for place, state in enumerate(HolderState)}
+_VANISHED = "Only if the vanished machines no longer run, run: "
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
     "have our present trust bundle. See: caserver partners"
 )
-_UNLOADED = "A program without a confirmed reload may still use its old files. To check it, give its address to `caserver doctor -tls`."
+NOBODY: HolderGroup = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
 
 
 class HolderPrinter:
     """Describes holders for people."""
 
-    _always_lists = False
-
     def listed(
         self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0, told: Told | None = None
     ) -> list[str]:
-        """Return paragraphs with a table of holders, and the remedy for each reason. Leave out what was ``told``.
+        """Return paragraphs with a table of holders, and their remedies. Leave out what was ``told``.
 
-        Failing holders come first, and the ``vanished`` ones of ``total`` share one line.
+        The ``vanished`` ones of ``total`` share one line. Only the table of a released spelling has the ``title``.
         """
-        if told and told.has_exactly(holders, total) and not self._always_lists:
+        del title
+        if told and told.has_exactly(holders, total):
             return []
         others = [holder for holder in holders if not holder.get("IsVanished")]
-        vanished = max(vanished, len(holders) - len(others))
-        return _paragraphs(others, total, title, vanished, with_presence=self._shows_presence(holders), told=told)
-
-    def _shows_presence(self, holders: Sequence[Straggler]) -> bool:
-        return any(holder.get("Presence") for holder in holders)
+        group: HolderGroup = {"Named": others, "Total": total, "Vanished": max(vanished, len(holders) - len(others))}
+        told = told or Told()
+        return paragraphs(
+            group, advised=[each for each in others if not (told.has_remedy(each) or each.get("IsSkippable"))]
+        )
 
     def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
-        """Return a line with the holders that are not awaited; none if the server does not count them."""
-        if "Confirmed" not in report:
-            return []
-        verified = min(report.get("Verified", 0), report["Confirmed"])
-        kinds = {
-            "verified": verified,
-            "delivered but not verified" if "Verified" in report else "confirmed": report["Confirmed"] - verified,
-            "with new files but no confirmed reload": report["Written"],
-            f"unable to report{partners_among_unable(report)}": report["Unable"],
-            "skipped": skipped,
-            "gone": report.get("Gone", 0),
-        }
-        parts = [f"{number} {text}" for text, number in kinds.items() if number]
-        return [f"Holders of leaves: {', '.join(parts)}."] if parts else []
+        """Return a line that counts the holders; none if the server does not count them, or during a revocation."""
+        text = holder_counts(report, skipped) if "Confirmed" in report and not dict(report).get("RootIDs") else ""
+        return [f"Holders: {text}."] if text else []
 
     def rotation_summary(self, rotation: Rotation) -> str:
         """Return the end of the output of -wait. Its last line is the result."""
         report = rotation.answer
-        lines = self.counts(report, rotation.progress.skipped)
+        lines = self.counts(report)
+        if holders := without_reload(report):
+            lines.append(f"Nothing reloads these programs, so they may still use their old files: {titles(holders)}.")
         if report.get("UnablePartners"):
             lines.append(_ASK_PARTNERS)
-        if report["Written"]:
-            lines.append(_UNLOADED)
+        if (working := report.get("KeepWorking", NOBODY))["Total"]:
+            names = titles(working["Named"], working["Total"])
+            lines.append(f"Not awaited, because these leaves were fetched once and keep working: {names}.")
         colour = Colour.GOOD if rotation.progress.is_complete else Colour.BAD
         return "\n".join([*lines, paint(self._headline(rotation), colour)])
 
     def _headline(self, rotation: Rotation) -> str:
         if not rotation.progress.is_complete:
             return "Not finished: the new root is active, but holders are behind."
-        if any(group["Total"] for group in (rotation.skipped, rotation.cut_off) if group):
+        groups = rotation.skipped, rotation.cut_off, rotation.answer.get("KeepWorking")
+        if any(group["Total"] for group in groups if group):
             return "Finished: only the holders above are known to be behind."
         return self._nobody_behind(rotation.answer)
 
     def _nobody_behind(self, report: Holders) -> str:
-        if report["Unable"] or report["Unattended"] or report.get("Gone") or unserved(report):
+        if report["Unable"] or report["Unattended"] or report.get("Gone") or unserved(report) or without_reload(report):
             return "Finished: no holder is known to be behind."
         return "Finished: all holders have the new root."
+
+
+def without_reload(report: Holders | RevocationStatus) -> list[Straggler]:
+    """Return the holders whose programs nothing tells to load new files."""
+    return [holder for holder in report.get("Unverified", NOBODY)["Named"] if holder.get("LacksReload")]
 
 
 def unknown_holders(reason: str, roots: str) -> list[str]:
@@ -98,89 +97,98 @@ def unknown_holders(reason: str, roots: str) -> list[str]:
     return [f"It is unknown who else needs {roots}: {reason}."] if reason else []
 
 
-def left_out(
-    skipped: HolderGroup | None, cut_off: HolderGroup | None, unverified: HolderGroup | None = None
-) -> list[str]:
-    """Return paragraphs with the holders for which a finished change has no proof."""
-    found = []
-    is_cut = False
-    for title, group in (("was skipped", skipped), ("was cut off earlier", cut_off), ("is not verified", unverified)):
-        if group:
-            found += named({**group, "Named": group["Named"][:_LEFT_OUT_MAX]}, f"Holder that {title}")
-            is_cut |= len(group["Named"]) > _LEFT_OUT_MAX
-    return found + ([f"For longer lists, run: {with_own_flags('caserver holders')}"] if is_cut else [])
+def merged(*groups: HolderGroup | None) -> HolderGroup:
+    """Return the holders of several groups. One that is in several of them has its most urgent row."""
+    given = [group for group in groups if group]
+    rows = dict[tuple[str, ...], "Straggler"]()
+    for holder in _by_state(holder for group in given for holder in group["Named"]):
+        rows.setdefault((*name_of(holder), holder.get("HostID", "")), holder)
+    vanished = max((group["Vanished"] for group in given), default=0)
+    unnamed = sum(group["Total"] - group["Vanished"] - len(group["Named"]) for group in given)
+    return {"Total": len(rows) + vanished + unnamed, "Vanished": vanished, "Named": [*rows.values()]}
 
 
-def without_repeats(paragraphs: Sequence[str]) -> list[str]:
-    """Leave out each line that an earlier paragraph has, so that several tables share their remedies.
-
-    An indented line belongs to the line above it.
-    """
-    seen = set[str]()
-    found = []
-    for paragraph in paragraphs:
-        lines = [line for line in re.split(r"\n(?! )", paragraph) if line not in seen]
-        seen.update(lines)
-        found += ["\n".join(lines)] if lines else []
-    return found
+def group_of(holders: Sequence[Straggler]) -> HolderGroup:
+    """Return these holders as a group."""
+    return {"Total": len(holders), "Vanished": 0, "Named": [*holders]}
 
 
-def named(group: HolderGroup, title: str) -> list[str]:
-    """Like ``HolderPrinter.listed``, for a group of an answer."""
-    return _paragraphs(group["Named"], group["Total"], title, group["Vanished"], with_presence=True)
+def left_out(title: str, *groups: HolderGroup | None, told: Told | None = None) -> list[str]:
+    """Return paragraphs with the holders that a finished change has left behind. Skipped ones need no remedy."""
+    group = merged(*groups)
+    shown = group["Named"][:_ROWS_MAX]
+    found = paragraphs({**group, "Named": shown}, advised=[each for each in shown if not each.get("IsSkippable")])
+    found = [title, found[0], *(told or Told()).news(found[1:])] if found else []
+    return found + (
+        [f"For the whole list, run: {with_own_flags('caserver holders')}"] if shown != group["Named"] else []
+    )
 
 
-def _paragraphs(
-    holders: Sequence[Straggler],
-    total: int,
-    title: str,
-    vanished: int,
-    *,
-    with_presence: bool,
-    told: Told | None = None,
-) -> list[str]:
-    if not (holders or vanished):
+def paragraphs(group: HolderGroup, *, advised: Sequence[Straggler]) -> list[str]:
+    """Return the table of a group, and the remedies of the ``advised`` holders; nothing for an empty group."""
+    if not (group["Named"] or group["Vanished"]):
         return []
-    holders = sorted(holders, key=lambda holder: not holder.get("IsFailing"))
-    told = told or Told()
-    remedies = [*_remedies([holder for holder in holders if holder.get("Reason") and not told.has_remedy(holder)])]
-    if with_presence:
-        failed = [holder for holder in holders if after_failure(holder) and not told.has_holder(holder)]
-        remedies += [(f"after {holder['LastFailure']}", _FAILED_BEFORE) for holder in failed]
-    if vanished:
-        remedies.append(("Vanished", _VANISHED + with_own_flags("caserver holders dismiss -vanished")))
-    text = _table(holders, title, vanished, with_presence=with_presence)
-    if (more := total - vanished - len(holders)) > 0:
+    text = _table(_by_state(group["Named"]), group["Vanished"])
+    if (more := group["Total"] - group["Vanished"] - len(group["Named"])) > 0:
         text += f"\nand {more} more"
-    return [text, "\n".join(f"{reason}: {words}" for reason, words in dict.fromkeys(remedies))] if remedies else [text]
+    return [text, *filter(None, ["\n".join(remedies(_by_state(advised)))])]
 
 
-def _table(holders: Sequence[Straggler], title: str, vanished: int, *, with_presence: bool) -> str:
-    rows = [["Service", title, "Reason", "Presence" if with_presence else "Last contact"]]
-    for holder in holders:
-        contact = _presence(holder) if with_presence else holder.get("LastContact") or "unknown"
-        rows.append([holder["Service"], holder["Holder"], holder.get("Reason", ""), contact])
+def after_progress(details: Sequence[str], result: Sequence[str]) -> str:
+    """Return the end of an output. Only paragraphs with details need empty lines around them."""
+    end = "\n".join(result)
+    return "\n" + "\n\n".join([*details, end]) if details else end
+
+
+def vanished_advice(count: int) -> list[str]:
+    """Return the paragraph that ends the holders of vanished machines; none without them."""
+    return [_VANISHED + with_own_flags("caserver holders dismiss -vanished")] if count else []
+
+
+def _by_state(holders: Iterable[Straggler]) -> list[Straggler]:
+    return sorted(holders, key=lambda holder: _ORDER.get(state_of(holder), 0))
+
+
+def _table(holders: Sequence[Straggler], vanished: int) -> str:
+    rows = [_row(holder) for holder in holders]
     if vanished:
-        rows.append(["-", vanished_text(vanished), "Vanished", "away"])
-    has_reasons = any(row[2] for row in rows[1:])
-    return table([row if has_reasons else row[:2] for row in rows]).rstrip()
+        rows.append({"Holder": vanished_text(vanished), "State": painted(HolderState.OFFLINE)})
+    titles = [
+        title for title in ("ID", "Service", "Holder", "State", "Checked", "Cause") if any(title in row for row in rows)
+    ]
+    return table([titles, *([row.get(title, "") for title in titles] for row in rows)]).rstrip()
 
 
-def _remedies(holders: Sequence[Straggler]) -> Iterator[tuple[str, str]]:
-    """Yield each reason with its problem and remedy. Holders that share the words get one command each."""
-    commands = defaultdict[tuple[str, str], list[str]](list)
+def _row(holder: Straggler) -> Mapping[str, str]:
+    """An older server knows no ID, and accepts only the whole name."""
+    row = {"Service": holder["Service"], "Holder": holder["Holder"], "State": painted(state_of(holder))}
+    if "ID" in holder:
+        row |= {
+            "ID": holder["ID"],
+            "Holder": short_name(holder["Holder"]),
+            "Checked": "yes" if holder["IsChecked"] else "no",
+        }
+    cause = holder.get("Problem", "")
+    if state_of(holder) == HolderState.OFFLINE and (contact := holder.get("LastContact")):
+        cause += f" (last contact: {contact})"
+    return row | ({"Cause": cause} if cause else {})
+
+
+def _ids(holders: Sequence[Straggler]) -> str:
+    ids = [*dict.fromkeys(holder.get("ID") or holder["Holder"] for holder in holders)]
+    return f"For {first_few(ids, _IDS_MAX)}: "
+
+
+def remedies(holders: Sequence[Straggler], label: Callable[[Sequence[Straggler]], str] = _ids) -> Iterator[str]:
+    """Yield each remedy after the ``label`` of its holders. Holders that share the words get one command each."""
+    sharing = defaultdict[tuple[str, str], list["Straggler"]](list)
     for holder in holders:
-        command = holder.get("Command", "")
-        words = f"{holder['Problem']}; {shared_remedy(holder)}"
-        commands[holder["Reason"], words].append(command and with_own_flags(command))
-    for (reason, words), found in commands.items():
-        lines = [*dict.fromkeys(found)]
+        if holder.get("Remedy"):
+            sharing[holder["Problem"], shared_remedy(holder)].append(holder)
+    for (_, words), own in sharing.items():
+        commands = (holder.get("Command", "") for holder in own)
+        lines = [*dict.fromkeys(command and with_own_flags(command) for command in commands)]
         if (more := len(lines) - _COMMANDS_MAX) > 0:
             lines[_COMMANDS_MAX:] = [f"and the same for {counted(more, 'other holder')}"]
         # A full stop would be copied with the command.
-        yield reason, "\n  ".join([words.rstrip(), *lines]) if lines[1:] else words + (lines[0] or ".")
-
-
-def _presence(holder: Straggler) -> str:
-    text = f"away since {holder['AwaySince']}" if holder.get("AwaySince") else holder.get("Presence") or "-"
-    return text + after_failure(holder)
+        yield label(own) + ("\n  ".join([words.rstrip(), *lines]) if lines[1:] else words + (lines[0] or "."))

@@ -105,7 +105,11 @@ class Rotation(NamedTuple):
             return cls(report, Progress(report, report["HoldersBehind"], 0, report["Moving"], report["Holders"]))
         cut_off = _not_connected(report["CutOff"])  # a connected holder can follow, so it is awaited
         absent = set(map(name_of, cut_off["Named"]))
-        named = [holder for holder in report["Holders"] if not holder["IsVanished"] and name_of(holder) not in absent]
+        named = [
+            holder
+            for holder in report["Holders"]
+            if not (holder["IsVanished"] or holder.get("KeepsWorking") or name_of(holder) in absent)
+        ]
         skippable = [holder for holder in named if holder["IsSkippable"] and holder["IsBehind"]]
         away = report["AwaitedAway"]
         vanished = max(0, min(report["Blockers"]["Vanished"], away - len(skippable)))

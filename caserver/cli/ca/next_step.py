@@ -42,7 +42,7 @@ def next_step(verdict: Verdict) -> str:
 
 def _while_healthy(verdict: Verdict) -> str:
     facts = verdict.facts
-    if facts.holders and facts.holders["HoldersBehind"]:
+    if facts.holders and facts.holders["HoldersBehind"] > facts.holders.get("KeepWorking", {}).get("Total", 0):
         return _typable(run("holders -wait", to="wait until all services have the new root"))
     if (verdict.status and verdict.status["Services"]) or (facts.hosts and facts.hosts["Joined"]):
         return _next_event(facts)

@@ -80,7 +80,7 @@ def _watch(parsed: Parsed, api: API, request: Revocation, printer: RevocationPri
         hold = next_line("caserver revoke -hold", parsed)
         return printer.interrupted(retry, hold, force=request.force) if watch.has_begun else calls.UNFINISHED
 
-    narrator = Narrator(teller(parsed), printer, retry, force=request.force)
+    narrator = Narrator(teller(parsed), retry, force=request.force)
     watch = Watch(send, partial(calls.read, api), pause, narrator, force=request.force, settle=request.settle)
     with narrator.on_failure(last_words), progress_shown(parsed):
         report = watch.finish(request.query())
@@ -90,7 +90,7 @@ def _watch(parsed: Parsed, api: API, request: Revocation, printer: RevocationPri
 def _take_steps(parsed: Parsed, api: API, request: Revocation, printer: RevocationPrinter) -> int:
     """Ask for each step, as a cluster below level 5 needs it."""
     retry = Retry(next_line(CONTINUE, parsed, "settle"))
-    narrator = Narrator(teller(parsed), printer, retry, force=request.force)
+    narrator = Narrator(teller(parsed), retry, force=request.force)
     run = Run(partial(calls.send, api), pause, narrator, force=request.force, settle=request.settle)
     with narrator.on_failure(lambda: calls.UNFINISHED), progress_shown(parsed):
         report = run.finish(request.query())
@@ -144,8 +144,8 @@ REVOKE = Command(
         Flag("hold", "Let the leader take no further step until -continue.", takes=Takes.NOTHING),
         Flag(
             "skip-away",
-            "Do not wait for the holders that are away now; they catch up when they return. This never skips a holder "
-            "whose last report was a failure, nor partners, pods or unknown holders.",
+            "Go on without the holders that are offline now, including leaves that were fetched by hand. This never skips "
+            "a failing holder, a partner, a pod or a Secret.",
             takes=Takes.NOTHING,
         ),
         Flag(

@@ -6,18 +6,19 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import revocation_blockers
+from caserver.cli.ca.blockers import revocation_blockers, unreached
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_narrator import WaitNarrator
 from caserver.cli.ca.holders import is_withdrawn
 from caserver.cli.ca.revoke_notes import done, warnings_of, with_warnings
-from caserver.cli.ca.revoke_texts import RevocationPrinter, warning_line
+from caserver.cli.ca.revoke_texts import warning_line
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, counted, escaped
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import printable
+from caserver.health.holders import lasting_blockers
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
@@ -26,10 +27,9 @@ if TYPE_CHECKING:
 class Narrator:
     """Tells the operator what is new in each answer."""
 
-    def __init__(self, tell: Callable[[str], None], printer: RevocationPrinter, retry: Retry, *, force: bool) -> None:
+    def __init__(self, tell: Callable[[str], None], retry: Retry, *, force: bool) -> None:
         self.tell = tell
         self.waits = WaitNarrator(tell, force=force)
-        self._printer = printer
         self._warnings: list[Note] = []  # of all answers
         self._retry = retry
         self._force = force
@@ -51,6 +51,8 @@ class Narrator:
             self._warn(self.tell, (note for note in self._warnings if note.code is not NoteCode.CONNECTIONS_STAY_OPEN))
         if is_first and report["RootIDs"] and "Blockers" in report:
             self._announce(escaped(report))
+        if report["RootIDs"] and not (self._is_withdrawn or report.get("Moving")):  # the list is complete by now
+            self.waits.say_once(unreached(escaped(report)))
 
     def _warn(self, write: Callable[[str], None], warnings: Iterable[Note]) -> None:
         """Print the warnings that were not printed yet. One that cannot be written stays untold."""
@@ -85,9 +87,13 @@ class Narrator:
 
     def _announce(self, report: RevocationStatus) -> None:
         if skipped := report["Skipped"]["Total"]:
-            self.tell(f"Skipping {counted(skipped, 'holder that is away', 'holders that are away')}.")
-        paragraphs = revocation_blockers(report, self._retry, self._printer.holders, force=self._force)
-        if paragraphs and report["Finishes"] and not self._force:
+            self.tell(f"Skipping {counted(skipped, 'offline holder')}.")
+        blockers = report["Blockers"]
+        may_stop = report["Finishes"] and not self._force
+        if may_stop and not (lasting_blockers(blockers)["Total"] or blockers["Unknown"]):
+            return  # the command ends as soon as only leaves are left that were fetched once, and then names them
+        paragraphs = revocation_blockers(report, self._retry, force=self._force)
+        if may_stop:
             paragraphs.append("You can press Ctrl-C to run another command: the revocation continues.")
         self.waits.announce(paragraphs, report["Blockers"])
 

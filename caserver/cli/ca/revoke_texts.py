@@ -7,9 +7,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.blockers import revocation_blockers, ways_past
+from caserver.cli.ca.blockers import last_resort, revocation_blockers, unreached, way_past
 from caserver.cli.ca.command_lines import Retry
-from caserver.cli.ca.holder_texts import BEHIND, HolderPrinter, left_out, named, unknown_holders, without_repeats
+from caserver.cli.ca.holder_texts import (
+    BEHIND,
+    NOBODY,
+    HolderPrinter,
+    after_progress,
+    group_of,
+    left_out,
+    unknown_holders,
+    without_reload,
+)
 from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
 from caserver.cli.ca.revoke_notes import planned, stolen_of, warnings_of
 from caserver.cli.ca.told import Told
@@ -19,8 +28,10 @@ from caserver.cli.printers.results import DRY_RUN_DONE
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import OPEN_CONNECTIONS, Note
+from caserver.health.holders import titles
 
 if TYPE_CHECKING:
+    from caserver.common.answers.holders import Straggler
     from caserver.common.answers.revocation import RevocationStatus
 
 _REPEATED = (
@@ -31,7 +42,7 @@ _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
 )
-_RESTART = "for {}, no check has seen that the old root is gone; restart such programs, or they may still accept the stolen leaves"
+_DOUBTFUL = frozenset({"PortClosed", "OtherProtocol", "Removed", "Replaced"})  # reasons that need more than a mention
 
 
 class RevocationPrinter:
@@ -47,14 +58,14 @@ class RevocationPrinter:
         if "Blockers" not in report or not report["RootIDs"]:
             found += self._holders(report, BEHIND)
         else:
-            found += named(report["Skipped"], "Holder that is skipped")
+            found += left_out("It goes on without these holders:", report["Skipped"])
             found += _pods(report)
             found += [
                 f"It waits for your new file at the partner {name}; see -delivered." for name in report["Undelivered"]
             ]
-            found += revocation_blockers(report, retry, self.holders, force=force)
+            found += unreached(report) + revocation_blockers(report, retry, force=force)
         found.append("\n".join(map(warning_line, warnings_of(report))))
-        return "\n\n".join(self._as_dry_run(report, without_repeats(found)))
+        return "\n\n".join(self._as_dry_run(report, [*filter(None, found)]))
 
     def _steps(self, report: RevocationStatus) -> list[str]:
         steps = planned(notes_of(report["Steps"], report.get("StepCodes")))
@@ -74,14 +85,12 @@ class RevocationPrinter:
         """Return the holders, the advice and the warnings that were not ``told`` yet, and then the result."""
         told = told or Told()
         warnings = told.news(map(warning_line, warnings_of(report)))
-        if (unverified := _unverified(report)) and not report["RootIDs"]:
-            warnings.append(warning(_RESTART.format(counted(unverified, "holder"))))
-        end = self.holders.counts(report, Progress.of_revocation(report).skipped)
+        end = [] if report["RootIDs"] else _unchecked(report)
+        end += self.holders.counts(report, Progress.of_revocation(report).skipped)
         end.append(paint(self._headline(report), _colour(report)))
         if report.get("IsRepetition") and not report["RootIDs"]:
             end.append(_REPEATED)
-        paragraphs = [*self._details(report, retry, told), "\n".join(warnings), "\n".join(end)]
-        return "\n" + "\n\n".join(filter(None, paragraphs))
+        return after_progress(self._details(report, retry, told), [*warnings, *end])
 
     def hold(self, report: RevocationStatus, retry: Retry) -> str:
         """Return the answer to -hold."""
@@ -106,21 +115,15 @@ class RevocationPrinter:
         found = self._holders(report, "Holder that is cut off")
         if _has_cut_off(report):
             found.append(_CUT_OFF)
-        return without_repeats(found + left_out(report.get("Skipped"), report.get("CutOff"), report.get("Unverified")))
+        others = report.get("Skipped"), report.get("CutOff"), group_of(_doubtful(report))
+        return found + left_out("These holders may still trust the old root:", *others, told=told)
 
     def _headline(self, report: RevocationStatus) -> str:
         if report["RootIDs"] and is_withdrawn(report):
             return "Not finished: the old roots are withdrawn, but these holders may still accept the stolen leaves."
         if report["RootIDs"]:
             return "Not finished: services still accept the stolen leaves."
-        if report["ValidUntil"]:
-            return f"Revoked: {self._stolen(report)}. The stolen leaves may still work until {report['ValidUntil']}."
-        if _has_cut_off(report):
-            return f"Revoked: {self._stolen(report)}. But some holders are cut off, and may still accept the stolen leaves."
-        if report["HoldersBehind"]:
-            return f"Revoked: {self._stolen(report)}. But the skipped holders may accept the stolen leaves until they return."
-        when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
-        return f"Revoked: {self._stolen(report)}. Services refuse the stolen leaves{when}."
+        return " ".join([f"Revoked: {self._stolen(report)}.", *_limits(report)])
 
     def _next_steps(self, report: RevocationStatus, retry: Retry) -> list[str]:
         if report.get("OnHold"):
@@ -132,10 +135,12 @@ class RevocationPrinter:
         found = [f"The last step has failed: {report['Fault']}"] if report["Fault"] else []
         if files:
             found.append(f"When these partners have the new file, run:\n{again}")
-        else:
-            found.append(f"After the repair, the leader goes on by itself. To watch it, run:\n{again}")
         # By now, a holder that merely takes too long blocks, too.
-        return found + ways_past({**report["Blockers"], "Total": awaited_count(report) - len(files)}, retry)
+        blockers = report["Blockers"]
+        others = awaited_count(report) - len(files) - blockers["Skippable"]
+        if not files and (others > 0 or blockers["Unknown"] or not blockers["Skippable"]):
+            found.append(f"After the repair, the leader goes on by itself. To watch it, run:\n{again}")
+        return found + way_past(blockers, retry) + last_resort(others, retry, has_unknown=bool(blockers["Unknown"]))
 
     def _manual_steps(self, report: RevocationStatus, again: str, retry: Retry) -> list[str]:
         lines = ["Repair these holders (caserver help host-problem). Then run:", again] if report["Behind"] else []
@@ -165,6 +170,39 @@ class RevocationPrinter:
 def warning_line(note: Note) -> str:
     """Return the line of a warning. Older servers leave TLS sessions out of theirs on open connections."""
     return warning(OPEN_CONNECTIONS if note.code is NoteCode.CONNECTIONS_STAY_OPEN else note)
+
+
+def _limits(report: RevocationStatus) -> list[str]:
+    """Return the sentences that say who may still accept the stolen leaves."""
+    if report["ValidUntil"]:
+        return [f"The stolen leaves may still work until {report['ValidUntil']}."]
+    found = []
+    if _has_cut_off(report):
+        found.append("But some holders are cut off, and may still accept the stolen leaves.")
+    elif report["HoldersBehind"]:
+        found.append("But the skipped holders may accept the stolen leaves until they return.")
+    if holders := without_reload(report):
+        start = "Nothing" if found else "But nothing"
+        found.append(f"{start} reloads these programs, so they may still accept the stolen leaves: {titles(holders)}.")
+    when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
+    return found or [f"Services refuse the stolen leaves{when}."]
+
+
+def _doubtful(report: RevocationStatus) -> list[Straggler]:
+    """Return the unverified holders that need an action. The others merely lack a check."""
+    named = report.get("Unverified", NOBODY)["Named"]
+    return [holder for holder in named if holder.get("LacksReload") or holder["Reason"] in _DOUBTFUL]
+
+
+def _unchecked(report: RevocationStatus) -> list[str]:
+    """Return a line with the other unverified holders; none if there is none."""
+    doubtful = _doubtful(report)
+    others = [holder for holder in report.get("Unverified", NOBODY)["Named"] if holder not in doubtful]
+    if not (total := _unverified(report) - len(doubtful)):
+        return []
+    return [
+        f"No check has seen that the old root is gone in {titles(others, total) if others else counted(total, 'holder')}."
+    ]
 
 
 def _without_id(stolen: Note) -> str:

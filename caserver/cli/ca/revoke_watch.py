@@ -8,6 +8,7 @@ from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
+from caserver.cli.ca.blockers import needs_operator
 from caserver.cli.ca.command_lines import CONTINUE
 from caserver.cli.ca.holder_wait import Wait
 from caserver.cli.ca.holders import Progress, awaited_count, is_withdrawn
@@ -59,7 +60,9 @@ class Watch:
         self.has_begun = True
         self._narrator.note(report, is_first=True)
         wait = self._wait_for(report)
-        while _goes_on(report) and (self._force or not (wait.has_stalled or _needs_only_files(report))):
+        while _goes_on(report) and (
+            self._force or not (wait.has_stalled or _needs_only_files(report) or needs_operator(report))
+        ):
             self._narrator.advise(report)
             wait.pause(Progress.of_revocation(report))
             before = report

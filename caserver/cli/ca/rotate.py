@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import rotation_blockers
 from caserver.cli.ca.change import FORMAT, WITHOUT_CROSS_SIGNING, Change, exit_code
@@ -18,10 +19,13 @@ from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Pars
 from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, escaped
 
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Plan
+
 _WAIT = Flag(
     "wait",
     "Wait until all hosts and other holders of leaves have the new root and a new leaf. If some make no progress, "
-    "name them and exit with 1.",
+    "name them and exit with 1. A leaf that was fetched by hand or with -once is only named, if it keeps working.",
     takes=Takes.NOTHING,
 )
 
@@ -42,7 +46,9 @@ def _rotate(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) ->
         return exit_code(plan)
     warnings = printer.rotation_before_wait(parsed, plan)
     try:
-        holders = wait_for_holders(parsed, api, following, printer.holders, before, warnings)
+        holders = wait_for_holders(
+            parsed, api, following, printer.holders, before, warnings, is_cross_signed=_is_cross_signed(plan)
+        )
     except (KeyboardInterrupt, CommandFailed) as exc:
         for line in warnings:
             complain(line)
@@ -54,18 +60,27 @@ def _rotate(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) ->
 
 def _plan(parsed: Parsed, api: API, change: Change, following: Following, printer: PlanPrinter) -> int:
     plan = change.send(api)
-    blockers = [] if exit_code(plan) else _blockers(parsed, api, following)
+    blockers = [] if exit_code(plan) else _blockers(parsed, api, following, plan)
     printer.change(parsed, plan, ROTATED, blockers)
     return exit_code(plan)
 
 
-def _blockers(parsed: Parsed, api: API, following: Following) -> list[str]:
+def _blockers(parsed: Parsed, api: API, following: Following, plan: Plan | None) -> list[str]:
     holders = None
     with suppress(CommandFailed):  # the plan also works with servers that know no holders
         holders = holders_of(api, TOO_OLD)
     following.require_presence(holders)
     retry = Retry(same_line("caserver rotate", parsed))
-    return rotation_blockers(escaped(holders), retry, skips_away=following.skips_away) if holders else []
+    if not holders:
+        return []
+    return rotation_blockers(
+        escaped(holders), retry, skips_away=following.skips_away, is_cross_signed=_is_cross_signed(plan)
+    )
+
+
+def _is_cross_signed(plan: Plan | None) -> bool:
+    rotation = plan.get("Rotation") if plan else None
+    return rotation is not None and rotation["CrossSigned"]
 
 
 def commands(printer: PlanPrinter) -> tuple[Command, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
@@ -20,7 +20,10 @@ from caserver.cli.printers.output import (
     show,
     table,
 )
+from caserver.cli.printers.states import painted
+from caserver.common.holder_names import short_name
 from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.health.holder_states import HolderState, state_of
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca_status import Holder, LiveLeaves, ServiceStatus
@@ -67,20 +70,20 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
 def _state(service: ServiceStatus, problems: list[Straggler]) -> str:
     """Return the worst that is known about the holders of a service."""
     if total := service.get("Failing"):
-        return paint("failing", Colour.BAD) + _where([holder for holder in problems if holder["IsFailing"]], total)
+        return _where(HolderState.FAILING, [holder for holder in problems if holder["IsFailing"]], total)
     if at_risk := [holder for holder in problems if holder["IsAtRisk"]]:
-        return paint("at risk", Colour.BAD) + _where(at_risk, len(at_risk))
+        return _where(state_of(at_risk[0]), at_risk, len(at_risk))
     if total := service.get("HoldersBehind"):
-        return paint("old root", Colour.WARNING) + _where(service.get("Behind", []), total)
+        behind = service.get("Behind", [])
+        return _where(state_of(cast("Straggler", behind[0])) if behind else HolderState.UPDATING, behind, total)
     is_known = "Failing" in service and not service["HoldersUnknown"]  # a server of release 0.3.0 gets no reports
-    return paint("ok", Colour.GOOD) if is_known else paint("unknown", Colour.WARNING)
+    return painted(HolderState.CURRENT) if is_known else paint("unknown", Colour.WARNING)
 
 
-def _where(named: Sequence[Holder | Straggler], total: int) -> str:
+def _where(state: str, named: Sequence[Holder | Straggler], total: int) -> str:
     if not named:
-        return ""
-    reason = f" ({named[0]['Reason']})" if named[0].get("Reason") else ""
-    return f" on {named[0]['Holder']}{reason}" + f" and {total - 1} more" * (total > 1)
+        return painted(state)
+    return f"{painted(state)} on {short_name(named[0]['Holder'])}" + f" and {total - 1} more" * (total > 1)
 
 
 SERVICES = Command(

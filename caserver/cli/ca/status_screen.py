@@ -152,7 +152,7 @@ class Screen:
         if hosts.get("Away") is None:  # an older server knows only the logins
             counts["silent"] = hosts["Silent"]
         else:
-            counts |= {"away": hosts["Away"], "vanished": hosts["Vanished"], "gone": hosts["Gone"]}
+            counts["offline"] = hosts["Away"] + hosts["Vanished"] + hosts["Gone"] + hosts.get("RunOnce", 0)
         parts = [f"{hosts['Joined']} joined" if hosts["Joined"] else "none has joined yet"]
         parts += [f"{count} {word}" for word, count in counts.items() if count]
         parts += [counted(hosts["JoinTokens"], "open invitation")] if hosts.get("JoinTokens") else []
@@ -170,8 +170,10 @@ class Screen:
     def _rotation(self, rotation: RotationStatus) -> str:
         text = f"{rotation['Moved']} of {counted(rotation['Services'], 'service')} moved to the new root"
         holders = self._seen.holders
-        if holders and (behind := holders["HoldersBehind"]):  # a service has moved once it has a new leaf
+        working = holders.get("KeepWorking", {}).get("Total", 0) if holders else 0
+        if holders and (behind := holders["HoldersBehind"] - working):  # a service has moved once it has a new leaf
             text += f"; waiting for {awaited(behind, holders['Holders'])}"
+        text += f"; {counted(working, 'old leaf', 'old leaves')} fetched once" if working else ""
         return text + ("; it is unknown who else needs the old root" if rotation.get("Unknown", True) else "")
 
     def _left(self, instant: str) -> str:

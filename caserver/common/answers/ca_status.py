@@ -49,6 +49,7 @@ class Holder(TypedDict):
     Problem: str
     Remedy: str
     LastContact: str | None
+    State: str
 
 
 class Indexes(TypedDict):

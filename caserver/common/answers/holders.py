@@ -50,6 +50,9 @@ class Holders(TypedDict):
     Awaited: int
     AwaitedAway: int
     PendingUntil: str | None
+    States: StateCounts
+    Checked: HolderGroup
+    KeepWorking: HolderGroup
 
 
 class RevocationWaits(TypedDict):
@@ -66,8 +69,17 @@ class RevocationWaits(TypedDict):
     SecretSeconds: int
 
 
+class StateCounts(TypedDict):
+    """The holders by their states; one for each service."""
+
+    Current: int
+    Updating: int
+    Failing: int
+    Offline: int
+
+
 class Straggler(TypedDict):
-    """A holder that lacks the present roots or a leaf under them, or that reports a failure."""
+    """One holder of one service, with its state and the cause."""
 
     Service: str
     Holder: str
@@ -92,3 +104,9 @@ class Straggler(TypedDict):
     Pod: str
     PendingUntil: str | None
     Command: str
+    ID: str
+    State: str
+    IsChecked: bool
+    IsFetchedOnce: bool
+    LacksReload: bool
+    KeepsWorking: bool

@@ -56,6 +56,7 @@ class HostAnswer(TypedDict):
     LastContact: NotRequired[str]
     Presence: NotRequired[str]
     AwaySince: NotRequired[str]
+    RunsOnce: NotRequired[bool]
     LacksLeaf: NotRequired[bool]
     Ephemeral: NotRequired[bool]
     Problems: NotRequired[list[holders.Straggler]]
@@ -91,6 +92,7 @@ class HostsStatus(TypedDict):
     Vanished: int
     Gone: int
     Unknown: int
+    RunOnce: int
     Matched: int
     Hosts: list[HostAnswer]
 

@@ -70,7 +70,7 @@ class Census(Doubts):
     is_offer_read: bool = False  # another caserver has lately fetched the roots
     under_active: Doubts = field(default_factory=Doubts)  # they will matter in the next change
     gone: list[Holding] = field(default_factory=list)  # holders with a process that is gone
-    nameless: list[Holding] = field(default_factory=list)  # stand for the leaves without a record of their holders
+    nameless: list[Holding] = field(default_factory=list)  # stand for unrecorded leaves that may belong to pods
     hosts: dict[str, LastSeen] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
     coverage: Coverage = field(default_factory=Coverage)
     presence_lasts: float = inf  # seconds until time alone may change the presence of a holder

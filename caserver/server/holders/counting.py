@@ -32,7 +32,7 @@ from caserver.server.holders.processes import Processes
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of, secret_of
 from caserver.server.state.machine.ledger import hour_is_over
-from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
+from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.server.state.views.contacts import are_told_apart, is_shared, successors
 from caserver.server.state.views.hosts import host_title
@@ -208,14 +208,26 @@ class _Count:
             self._first_orders[key, reporter] = min(leaf.at, self._first_orders.get((key, reporter), inf))
 
     def note_nameless(self) -> None:
-        """Note the leaves without a known holder, unless an operator has dismissed their holders since."""
+        """Note the leaves without a known holder, unless an operator has dismissed their holders since.
+
+        The ledger names nobody for the leaves of a cache or a pod. Readers of a cache that keep a query open get a new
+        receipt, so the others count as one holder that is offline. Pods follow no change, so while a signer is known,
+        nothing but a dismissal gets past such a leaf.
+        """
+        census = self._census
+        are_readers = self._state.level >= PRESENCE_LEVEL and not census.pod_renewal
+        behind = {service for service, root_id in self._nameless if root_id != self._active}
         for (service, root_id), batches in self._nameless.items():
             last = max(batches, key=attrgetter("index"))
             times = last.not_before, max(batch.not_after for batch in batches)
             leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, last.issued_at)
-            if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is not None:
-                self._census.nameless.append(holding)
+            if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is None:
+                continue
+            if not are_readers:
+                census.nameless.append(holding)
                 self._note_unknown(service, last)
+            elif root_id != self._active or service not in behind:
+                self._note_holder(holding, self._old_leaf(holding))
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         leaves = self._doubts(batch.root_id).unknown.setdefault(service, {})

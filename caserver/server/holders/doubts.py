@@ -7,7 +7,6 @@ from collections.abc import Collection
 from msgspec import Struct, field
 
 from caserver.server.holders.identity import UNKNOWN
-from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import LeafBatch
 
 _NAMED_MAX = 3  # hosts in a reason
@@ -34,8 +33,7 @@ class Doubts(Struct):
             )
         if "" in causes:
             reasons.append(
-                "some leaves have no record of their holders, as after a server failure; the log names only the senders "
-                f"of CSRs, and only from cluster level {HOLDERS_LEVEL} on; if no program uses such a leaf, as after `caserver cert`, "
-                f"run `caserver holders dismiss '{UNKNOWN.text}'`"
+                "some leaves have no record of their holders, and may belong to pods or to older agents; when all programs "
+                f"have new leaves, run `caserver holders dismiss '{UNKNOWN.text}'`"
             )
         return reasons

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import takewhile
 from math import ceil, inf
+from operator import attrgetter
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -78,11 +79,13 @@ class Evidence(Struct):
     awaited: int = 0  # behind, not skipped, and able to confirm or to be confirmed
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
     verified: int = 0  # of the confirmed ones: the roots were seen in each program
+    checked: list[FullFinding] = field(default_factory=list)  # those of them that are neither offline nor failing
     unverified: list[FullFinding] = field(default_factory=list)  # nothing waits for them, but nobody has seen that
     cut_off: list[FullFinding] = field(default_factory=list)  # by an earlier withdrawal
     blockers: list[FullFinding] = field(default_factory=list)  # they stop a revocation until an operator acts
     away: list[FullFinding] = field(default_factory=list)
     unsure: int = 0  # their presence is unknown
+    single_run_hosts: set[str] = field(default_factory=set)  # IDs of the hosts that have only runs with -once
     reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
@@ -110,19 +113,19 @@ def weighing(
     state: CAState, census: Census, goal: Goal, timing: Timing, *, going: Collection[str] = ()
 ) -> Steps[Evidence]:
     """Like ``weigh``, but in steps."""
-    scale = _Scale(state, census, goal, timing, going)
+    judge = _Judge(state, census, goal, timing, going)
     for done, holding in enumerate(census.holdings, 1):
-        scale.add(holding)
+        judge.add(holding)
         if done % AT_ONCE == 0:
             yield
-    return scale.result()
+    return judge.result()
 
 
 def finding_of(
     holding: Holding, process: Process, reason: str, *, is_behind: bool = False, due_at: int = 0
 ) -> FullFinding:
     """Return a finding about one process of a holder."""
-    has_presence = not (isinstance(holding.leaf, PodReceipt) or holding.holder == UNKNOWN)
+    has_presence = not isinstance(holding.leaf, PodReceipt)
     is_skippable = holding.may_be_skipped and process.is_away and not process.last_failure
     secret = secret_of(process.report)
     return FullFinding(
@@ -141,6 +144,13 @@ def finding_of(
         pod=(secret and secret.pod) or "",
         workload=(secret and secret.workload) or "",
     )
+
+
+def absence_of(holding: Holding, process: Process) -> Reason:
+    """Return why a process is out of contact. ``FullFinding.is_fetched_once`` goes by this reason."""
+    if process.has_ended:
+        return Reason.ENDED
+    return Reason.AWAY if process.report or holding.holder.host_id else Reason.NO_NEW_LEAF
 
 
 def _last_contact(holding: Holding, process: Process) -> int:
@@ -195,7 +205,7 @@ def _of_partner(
     return FullFinding(ALL_SERVICES, name, Reason.PARTNER, due_at=timing.now + left if left > 0 else 0, partner=domain)
 
 
-class _Scale:
+class _Judge:
     """Judges one holder after the other, and counts them."""
 
     def __init__(self, state: CAState, census: Census, goal: Goal, timing: Timing, going: Collection[str]) -> None:
@@ -212,11 +222,14 @@ class _Scale:
         self._evidence = Evidence(has_unseen=census.has_gaps)
         self._findings: _Found = []
         self._unverified: _Found = [
-            (UNKNOWN, finding_of(holding, holding.processes[0], Reason.NO_REPORTS)) for holding in census.nameless
+            (UNKNOWN, FullFinding(holding.service, holding.name, Reason.NO_REPORTS, False, holding.last_contact))
+            for holding in census.nameless
         ]
         self._cut_off: _Found = []
         self._blockers: _Found = []
         self._away: _Found = []
+        self._single_run_hosts = set[str]()
+        self._agent_hosts = {""}  # and "" for all other holders
 
     def result(self) -> Evidence:
         """Return the evidence about all holders so far."""
@@ -227,6 +240,7 @@ class _Scale:
             cut_off=in_order(self._cut_off),
             blockers=in_order(self._blockers),
             away=in_order(self._away),
+            single_run_hosts=self._single_run_hosts - self._agent_hosts,
         )
 
     def add(self, holding: Holding) -> None:
@@ -260,9 +274,12 @@ class _Scale:
         return False
 
     def _note_presence(self, holding: Holding, processes: Sequence[Process]) -> None:
-        absent = [process for process in processes if process.id and holding.holder != UNKNOWN]
-        if away := next((process for process in absent if process.is_away), None):
-            finding = replace(finding_of(holding, away, Reason.AWAY), is_skipped=self._is_skipped(away))
+        for process in processes:
+            is_single_run = process.is_away and process.has_ended
+            (self._single_run_hosts if is_single_run else self._agent_hosts).add(holding.host_id)
+        absent = [process for process in processes if process.id]
+        if away := min((process for process in absent if process.is_away), key=attrgetter("has_ended"), default=None):
+            finding = replace(finding_of(holding, away, absence_of(holding, away)), is_skipped=self._is_skipped(away))
             self._away.append((holding.holder, finding))
         elif any(process.last_seen.presence is not Presence.CONNECTED for process in absent):
             self._evidence.unsure += 1
@@ -272,11 +289,10 @@ class _Scale:
         return bool(roots) and self._past.issuperset(roots)
 
     def _of_cut_off(self, holding: Holding, process: Process) -> FullFinding:
-        reason = self._failure(process) or (Reason.SILENT if process.report else Reason.NO_NEW_LEAF)
-        return self._behind(holding, process, reason)
+        return self._behind(holding, process, self._failure(process) or _silence_of(process))
 
     def _by_receipt(self, holding: Holding, process: Process) -> FullFinding | None:
-        """Judge a holder by the last leaf that it got."""
+        """Judge a holder by the last leaf that it got. One that holds no query open has fetched it by hand."""
         evidence = self._evidence
         root = tag_of_id(holding.leaf.root_id)
         evidence.has_unseen = True
@@ -286,14 +302,15 @@ class _Scale:
             return None
         if isinstance(leaf := holding.leaf, PodReceipt):
             return self._behind(holding, process, Reason.POD, due_at=leaf.renewed_by if leaf.refresh_at else 0)
-        late = Reason.NO_NEW_LEAF if holding.has_receipt else Reason.SILENT
+        is_by_hand = bool(process.id) and not holding.holder.host_id
+        late = Reason.NO_NEW_LEAF if holding.has_receipt or is_by_hand else Reason.SILENT
         if self._is_skipped(process):
             return self._behind(holding, process, late)
         is_in_time = self._is_in_time(RevocationStep.ROTATE) or self._timing.age < RENEW_WINDOW_MIN + GRACE
         is_in_time &= self._goal.step is not RevocationStep.WITHDRAW and root not in self._goal.barred
-        evidence.moving += is_in_time
+        evidence.moving += is_in_time and not (is_by_hand and process.is_away)
         evidence.awaited += not holding.has_receipt  # it may be an agent that has not reached the servers yet
-        return self._behind(holding, process, Reason.MOVING if is_in_time else late)
+        return self._behind(holding, process, Reason.MOVING if is_in_time and not is_by_hand else late)
 
     def _by_reports(self, holding: Holding, processes: Sequence[Process]) -> FullFinding | None:
         """Judge a holder by its reports. It has moved only when each of its processes says so.
@@ -318,7 +335,7 @@ class _Scale:
     def _lagging(self, processes: Iterable[Process]) -> Iterator[_Lagging]:
         for process in processes:
             report = process.report
-            if report and (step := self._goal.lacking(report)) and not self._is_exempted(report, step):
+            if report and (step := self._goal.lacking(report)) and not self._is_single_run_done(report, step):
                 yield process, report, step
 
     def _count_as_moved(self, holding: Holding, processes: Sequence[Process], reports: Sequence[Reported]) -> None:
@@ -335,6 +352,8 @@ class _Scale:
                 self._unverified.append((holding.holder, finding_of(holding, process, _unverified(process, report))))
                 return
         evidence.verified += 1
+        if not any(process.is_away or process.last_failure for process in processes):
+            evidence.checked.append(finding_of(holding, processes[0], Reason.VERIFIED))
 
     def _failure(self, process: Process) -> str:
         """Return the present failure of a process; empty if it reports none."""
@@ -344,7 +363,7 @@ class _Scale:
         failing = next(filter(self._failure, processes), None)
         return None if failing is None else finding_of(holding, failing, failing.last_failure)
 
-    def _is_exempted(self, report: Reported, lacking: RevocationStep) -> bool:
+    def _is_single_run_done(self, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a single run has written the new root and leaf. Only the end of a change waits for a further run."""
         is_under_way = lacking is self._goal.step is RevocationStep.SHORTEN
         return is_under_way and report.is_last and not report.obstacle and self._goal.barred.isdisjoint(report.roots)
@@ -370,7 +389,7 @@ class _Scale:
             return self._behind(holding, process, Reason.LOST_ROOT, due_at=handed_over_at)
         if self._is_moving(process, report, lacking):
             return self._behind(holding, process, Reason.MOVING)
-        return self._behind(holding, process, Reason.ENDED if report.is_last else Reason.SILENT)
+        return self._behind(holding, process, _silence_of(process))
 
     def _has_lost_root(self, report: Reported) -> bool:
         return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
@@ -406,7 +425,7 @@ class _Scale:
         found = [
             finding_of(holding, process, why, is_behind=is_behind)
             for process in awaited
-            if (why := self._why_stuck(process))
+            if (why := self._why_stuck(holding, process))
         ]
         if not found and needs_leaf and holding.service in self._state.denied:
             return finding_of(holding, awaited[0], Reason.DENIED, is_behind=is_behind)
@@ -420,8 +439,8 @@ class _Scale:
             return is_behind and bool(holding.reports or not holding.has_receipt)
         return self._is_ahead or is_behind or bool(holding.reports)
 
-    def _why_stuck(self, process: Process) -> str:
-        return self._failure(process) or (Reason.AWAY if process.is_away else "")
+    def _why_stuck(self, holding: Holding, process: Process) -> str:
+        return self._failure(process) or (absence_of(holding, process) if process.is_away else "")
 
     def _is_overdue(self, finding: FullFinding) -> bool:
         """Return whether a holder has had its time, although it may be connected and reports no failure."""
@@ -435,8 +454,19 @@ class _Scale:
 
 def _urgency(finding: FullFinding) -> tuple[bool, ...]:
     """Order the findings of one holder. The first one stands for the holder, so one that is awaited must win."""
-    is_exempted = finding.is_skipped or finding.is_cut_off
-    return is_exempted, finding.reason not in FAILURES, finding.is_skippable, finding.reason == Reason.MOVING
+    return (
+        finding.is_skipped or finding.is_cut_off,
+        finding.reason not in FAILURES,
+        finding.is_fetched_once,
+        finding.is_skippable,
+        finding.reason == Reason.MOVING,
+    )
+
+
+def _silence_of(process: Process) -> Reason:
+    if process.report is None:
+        return Reason.NO_NEW_LEAF
+    return Reason.ENDED if process.has_ended else Reason.SILENT
 
 
 def _unverified(process: Process, report: Reported) -> Reason:
@@ -445,5 +475,5 @@ def _unverified(process: Process, report: Reported) -> Reason:
     if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL}:
         return Reason(note_of(report))
     if not report.confirmed:
-        return Reason.WRITTEN
+        return Reason.DELIVERED if note_of(report) == Note.SELF_RELOAD else Reason.WRITTEN
     return Reason.DELIVERED if process.is_listed or report.unchecked else Reason.OLDER_AGENT

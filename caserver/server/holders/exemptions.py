@@ -136,7 +136,8 @@ def stranded_by(census: Census, root_ids: Collection[str]) -> Iterator[StrandedL
     Without them, a loss of the records would hide a holder that still accepts the thief.
     """
     going = {tag_of_id(root_id): root_id for root_id in root_ids}
-    for holding in (*census.holdings, *census.gone):  # one that is gone may return
+    may_return = (holding for holding in census.gone if holding.holder != UNKNOWN)
+    for holding in (*census.holdings, *may_return):
         leaf = holding.leaf
         for process in () if isinstance(leaf, PodReceipt) else holding.processes:
             report = process.report

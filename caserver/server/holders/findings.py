@@ -7,8 +7,10 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import astuple, replace
 
-from caserver.server.holders.identity import Holder
-from caserver.server.holders.reasons import FAILURES, USUAL
+from caserver.health.holder_states import HolderState, state_for
+from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.presence import Presence
+from caserver.server.holders.reasons import FAILURES, USUAL, Reason
 from caserver.server.state.stored.value import Value
 
 NAMED_MAX = 100  # holders in a list
@@ -51,6 +53,30 @@ class FullFinding(Finding, frozen=True, array_like=True):
     is_secret: bool = False
     pod: str = ""  # NAMESPACE/NAME; the slowest one of a Secret
     workload: str = ""  # of that pod
+
+    @property
+    def is_fetched_once(self) -> bool:
+        """Whether nothing keeps its leaf current: it was fetched by hand, or by a run with -once.
+
+        A host that sends no reports has an older agent, whose silence is a fault.
+        """
+        if self.last_failure:
+            return False
+        if self.reason == Reason.ENDED:
+            return self.presence == Presence.AWAY
+        is_by_hand = self.reason in {Reason.NO_NEW_LEAF, Reason.NO_REPORTS} and not read_holder(self.holder).host_id
+        return is_by_hand and self.presence in {Presence.AWAY, Presence.UNKNOWN}
+
+    @property
+    def lacks_reload(self) -> bool:
+        """Whether its running agent only writes files, and nobody has said that the program reads them by itself."""
+        return self.reason == Reason.WRITTEN and not (self.is_secret or self.presence == Presence.AWAY)
+
+    @property
+    def state(self) -> HolderState:
+        """The state that people see."""
+        has_failed = bool(self.reason in FAILURES or self.last_failure)
+        return state_for(self.reason, self.presence, has_failed=has_failed, is_behind=self.is_behind)
 
     @property
     def sent(self) -> FullFinding:
@@ -107,4 +133,4 @@ def rank_of(finding: FullFinding | None) -> int:
         return 0
     if finding.is_vanished:
         return _ROUTINE + 1
-    return _ROUTINE if finding.reason in USUAL or finding.is_skipped else 1
+    return _ROUTINE if finding.reason in USUAL or finding.is_skipped or finding.is_fetched_once else 1

@@ -6,7 +6,7 @@ from hashlib import sha256
 
 from msgspec import Struct
 
-from caserver.server.holders.identity import UNKNOWN, Holder, ledger_name
+from caserver.server.holders.identity import Holder, ledger_name
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import LastSeen, Presence
 from caserver.server.holders.reasons import FAILURES, Reason
@@ -38,6 +38,12 @@ class Process(Struct, frozen=True, gc=False):
         return self.last_seen.presence is Presence.AWAY
 
     @property
+    def has_ended(self) -> bool:
+        """Whether it has sent its last report, as a run with -once does, and has not called since."""
+        report = self.report
+        return report is not None and report.is_last and self.last_seen.called_at <= max(report.at, report.seen_at)
+
+    @property
     def last_failure(self) -> str:
         """The failure in its last report, however old that is."""
         return self.report.obstacle if self.report and self.report.obstacle in FAILURES else self.stored_failure
@@ -60,7 +66,7 @@ class Holding(Struct, frozen=True, gc=False):
     @property
     def may_be_skipped(self) -> bool:
         """Whether its programs may have stopped together with its processes. Pods outlast their signer."""
-        return not (isinstance(self.leaf, PodReceipt) or self.holder == UNKNOWN or self.holder.keeps_secrets)
+        return not (isinstance(self.leaf, PodReceipt) or self.holder.keeps_secrets)
 
     @property
     def pending_until(self) -> int:

@@ -35,13 +35,13 @@ class Reason(StrEnum):
     WRITTEN = "Written"
     OLDER_AGENT = "OlderAgent"
     NO_REPORTS = "NoReports"
+    VERIFIED = "Verified"  # only in the list of checked holders
 
 
 HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 
 _LOG = "the log of its agent has the error"
 _CHECK = "set check to a port of the program that asks for client certificates"
-_OPTIONAL = "without such a port, it stays in this list, which blocks nothing"
 _REACH = "check that its agent runs and reaches the servers"
 AWAIT = run("holders -wait", to="wait until it has moved")  # that command knows the end, and names a holder that fails
 
@@ -96,14 +96,14 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Reason.MOVING: ("it has not confirmed the change yet", AWAIT),
     Reason.SILENT: ("it has not confirmed the change", outside(_REACH)),
     Reason.NO_NEW_LEAF: (
-        "it sends no report, and has not asked for a new leaf",
+        "it has not asked for a new leaf",
         outside("let it fetch the roots and a new leaf"),
     ),
     Reason.LOST_ROOT: (
         "it still trusts a root that a restore has lost",
         wait(HANDOVER, until="its agent has dropped that root"),
     ),
-    Reason.ENDED: ("its process has ended, as with -once", outside("run it again")),
+    Reason.ENDED: ("it has run with -once", outside("run it again")),
     Reason.OTHER: ("it reports a problem that this release does not know", outside("read the log of its agent")),
     Reason.POD: (
         "its kubelet has not asked for a new leaf",
@@ -127,10 +127,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         "its agent runs, but has no valid token",
         outside(f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}"),
     ),
-    Reason.AWAY: (
-        "it is out of contact, and its program may still run",
-        outside(f"{_REACH}, or repeat the command that got its leaf"),
-    ),
+    Reason.AWAY: ("it is out of contact", outside(_REACH)),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
     Reason.PORT_CLOSED: (
         "its files are written, but the port in check is closed",
@@ -149,28 +146,26 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         outside("if the program of the earlier process still runs, restart it"),
     ),
     Reason.DELIVERED: (
-        "it has got the roots, but no check has seen them in the program",
-        outside(f"in its agent, {_CHECK}; {_OPTIONAL}"),
+        "no check has seen the roots in its program",
+        outside(f"in its agent, {_CHECK}"),
     ),
     Reason.WRITTEN: (
-        "its files are written, but nothing shows that the program uses them",
+        "nothing shows that its program loads new files",
         outside(
-            "if its agent has check, read its log: the program may ask only for other CAs; otherwise restart the program; "
-            f"in its agent, set exec to its reload command, and {_CHECK}; {_OPTIONAL}"
+            "in its agent, set exec to the reload command of the program, or set self_reload if the program reads the files "
+            "by itself; if the agent has check, read its log, because the program may ask only for other CAs"
         ),
     ),
     Reason.OLDER_AGENT: (
         "its agent does not say whether it has seen the program",
-        outside(f"upgrade the agent, and {_CHECK}; {_OPTIONAL}"),
+        outside(f"upgrade the agent, and {_CHECK}"),
     ),
     Reason.NO_REPORTS: (
         "it cannot report which roots it uses",
-        outside(
-            f"let a workload agent keep its files, and {_CHECK}; otherwise it stays in this list until its leaf expires"
-        ),
+        outside(f"let a workload agent keep its files, and {_CHECK}"),
     ),
+    Reason.VERIFIED: ("", outside("")),
 }
 FAILURES = frozenset({*Obstacle, Reason.OTHER, Reason.NO_GRANT, Reason.NO_TOKEN}) - PATIENT
-USUAL = frozenset(
-    {Reason.MOVING, Reason.DELIVERED, Reason.WRITTEN, Reason.OLDER_AGENT, Reason.NO_REPORTS}
-)  # come late in lists
+# They need no action, and come late in lists.
+USUAL = frozenset({Reason.MOVING, Reason.DELIVERED, Reason.OLDER_AGENT, Reason.NO_REPORTS})

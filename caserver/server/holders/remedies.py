@@ -6,13 +6,14 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from caserver.common.holder_names import short_id
 from caserver.common.joining_again import end_shared_key
-from caserver.common.text.quoting import first_few, printable
+from caserver.common.text.quoting import first_few
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.granted_names import is_address
 from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.holders.findings import FullFinding
-from caserver.server.holders.identity import Kind, read_holder
+from caserver.server.holders.identity import UNKNOWN, Kind, read_holder
 from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import AWAIT, FAILURES, WORDS, Reason
@@ -73,16 +74,27 @@ _JOIN = outside(
     "join the machine again, unless it is gone or was revoked: create a join string for all its services with `caserver invite`, and give "
     "that to `caserver install` on the machine"
 )
+_BY_HAND = "it was fetched by hand", outside("if a program uses that leaf, fetch it again, together with the roots")
+_OF_UNKNOWN = (
+    "a server has lost the record of who fetched this leaf",
+    outside(
+        "if a program uses a leaf of this service that was fetched by hand, fetch it again, together with the roots"
+    ),
+)
 
 _FOR_GOOD = "only if the service has ended for good"  # a deleted host must join again
 
 
 def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remedy]:
     """Return the problem and the remedy. With the ``host`` of the holder, the remedy can name its other services."""
-    dismissal = run("holders dismiss", printable(finding.holder))
+    dismissal = run("holders dismiss", short_id(finding.holder, finding.host_id))
     if read_holder(finding.holder).kind is Kind.HOST and not finding.host_id:
         return _LOST, _JOIN.otherwise(dismissal, "only if it is gone for good, or if it is still listed after its join")
+    if finding.is_fetched_once:
+        return _of_single_fetch(finding)
     problem, remedy = _words(finding)
+    if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
+        return _of_refused_service(finding, host, problem, remedy)
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
@@ -94,11 +106,15 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
         remedy = outside(
             f"read the log of its {sender}, which is connected; if the log has no error, restart the {sender}"
         )
-    elif finding.reason == Reason.DENIED:
+    return problem, remedy
+
+
+def _of_refused_service(finding: FullFinding, host: Host | None, problem: str, remedy: Remedy) -> tuple[str, Remedy]:
+    if finding.reason == Reason.DENIED:
         allow = run("services allow --" if finding.service.startswith("-") else "services allow", finding.service)
         remedy = _end_of_service(finding, host, remedy)
         remedy = remedy.otherwise(allow, "only if the service may run again")
-    elif finding.reason == Reason.NO_GRANT and finding.host_id:
+    elif finding.host_id:
         remedy = _end_of_service(finding, host, remedy)
         remedy = remedy.otherwise(_grant(finding, host), "only if the host may have this service")
         if host:
@@ -111,7 +127,15 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     return problem, remedy
 
 
+def _of_single_fetch(finding: FullFinding) -> tuple[str, Remedy]:
+    if finding.reason == Reason.ENDED:
+        return WORDS[Reason.ENDED]
+    return _OF_UNKNOWN if finding.holder == UNKNOWN.text else _BY_HAND
+
+
 def _words(finding: FullFinding) -> tuple[str, Remedy]:
+    if finding.reason == Reason.SILENT and finding.presence == Presence.AWAY:
+        finding = replace(finding, reason=Reason.AWAY)
     problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
     if finding.reason in _ABSENT and finding.last_failure in FAILURES:  # its next start would fail in the same way
         failure, repair = _words(replace(finding, reason=finding.last_failure))
@@ -135,8 +159,8 @@ def _end_of_service(finding: FullFinding, host: Host | None, removal: Remedy) ->
     if finding.host_id:
         end = run("hosts delete", (host and host.name) or finding.host_id)
     else:
-        end = wait(_NOTICED, until="the servers show it as away").then(
-            run("holders dismiss", printable(finding.holder))
+        end = wait(_NOTICED, until="the servers show it as offline").then(
+            run("holders dismiss", short_id(finding.holder, finding.host_id))
         )
     if host and set(host.services) == {finding.service}:
         return outside("stop its agent, because the host has no other service").then(end).given(_FOR_GOOD)

@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import cached_property
 
@@ -22,6 +22,7 @@ from caserver.server.holders.census import AT_ONCE
 from caserver.server.holders.evidence import Timing
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.holding import Holding
+from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of
 from caserver.server.state.machine.removals import removals_of
@@ -46,7 +47,7 @@ class Risk(Struct, frozen=True, order=True):
 
     at: int  # epoch seconds, at the latest; now if it is broken already
     text: str
-    is_reported: bool = True  # otherwise no program may use its leaf: it has never reported, or has vanished
+    is_reported: bool = True  # otherwise nothing shows that a program uses its leaf
 
 
 def risks(
@@ -60,13 +61,42 @@ def risks(
     for done, each in enumerate(stuck, 1):
         # A program that reads the cache of a server may have the name of one that reports.
         is_by_receipt = each.reason == Reason.NO_NEW_LEAF
-        own = (one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports))
+        own = [one for one in by_name[each.service, each.holder] if not (is_by_receipt and one.reports)]
         risk = min((risk for one in own for risk in outlook.of(one)), default=None)
         if risk is not None and not timing.now < each.planned_at <= risk.at:
-            found[each] = replace(risk, is_reported=False) if each.is_vanished else risk
+            found[each] = (
+                risk if _may_run(each, own, is_broken=risk.at <= timing.now) else replace(risk, is_reported=False)
+            )
         if done % AT_ONCE == 0:
             yield
     return found
+
+
+def _may_run(finding: FullFinding, holdings: Sequence[Holding], *, is_broken: bool) -> bool:
+    """Return whether a holder is worth an alarm of its own.
+
+    A replaced container that was skipped is only offline. An nginx whose stopped agent had checked it still accepts the thief.
+    """
+    if finding.is_vanished:
+        return False
+    if (
+        finding.presence == Presence.CONNECTED
+        or finding.last_failure
+        or not all(each.may_be_skipped for each in holdings)
+    ):
+        return True
+    if is_broken:
+        return any(note_of(report) == Note.VERIFIED for holding in holdings for report in holding.running)
+    return not finding.is_fetched_once
+
+
+def reload_risks(state: CAState, unverified: Iterable[FullFinding], now: int) -> dict[FullFinding, Risk]:
+    """Return the risks of running programs that nothing has told of a recent withdrawal, like an nginx without a reload."""
+    outlook = _Outlook(state, Goal.of_today(state), now)
+    if not outlook.may_have_withdrawn_leaves:
+        return {}
+    risk = Risk(now, MAY_REFUSE_PEERS, is_reported=False)
+    return {each: risk for each in unverified if each.lacks_reload and not outlook.is_new(each.host_id)}
 
 
 def _is_moving(finding: FullFinding, timing: Timing) -> bool:
@@ -85,8 +115,10 @@ class _Outlook:
         if holding.reports:
             for report in filter(self._goal.lacking, holding.running):
                 yield from self._of_report(report, holding.host_id)
-        elif tag_of_id(holding.leaf.root_id) in self._roots:
+        elif (root := tag_of_id(holding.leaf.root_id)) in self._roots:
             yield Risk(holding.leaf.not_after, LEAF_EXPIRES, is_reported=False)
+            if holding.may_be_skipped:  # a pod gets the roots apart from its leaf
+                yield Risk(self._reached_until[root], MAY_LACK_ROOT, is_reported=False)
         else:
             yield Risk(self._now, LEAF_REFUSED, is_reported=False)
 
@@ -100,8 +132,8 @@ class _Outlook:
         # An agent that has just started reports a failed order before it knows the roots of its program.
         is_failing = report.obstacle in FAILURES and now >= report.pending_until
         # A program may be older than its host.
-        is_new = report.obstacle != Obstacle.NOT_LOADED and self._is_new(host_id)
-        if not report.roots and is_failing and self._may_have_withdrawn_leaves and not is_new:
+        is_new = report.obstacle != Obstacle.NOT_LOADED and self.is_new(host_id)
+        if not report.roots and is_failing and self.may_have_withdrawn_leaves and not is_new:
             has_wrong_roots = report.obstacle == Obstacle.NOT_LOADED and goal.has_leaf(report)
             yield Risk(now, MAY_REFUSE_PEERS if has_wrong_roots else MAY_TRUST_WITHDRAWN)
             return
@@ -142,7 +174,7 @@ class _Outlook:
         elif former := [at for tag, at in self._reached_until.items() if tag != self._goal.active]:
             yield Risk(min(former), MAY_LACK_ROOT)
 
-    def _is_new(self, host_id: str) -> bool:
+    def is_new(self, host_id: str) -> bool:
         """Return whether a host has first joined after the last withdrawal, so that it never got a withdrawn root."""
         host = self._state.acl.host(host_id) if host_id else None
         return host is not None and not host.follows and host.create_index > self._withdrawn_by
@@ -158,7 +190,7 @@ class _Outlook:
         return state.roots_index
 
     @property
-    def _may_have_withdrawn_leaves(self) -> bool:
+    def may_have_withdrawn_leaves(self) -> bool:
         """Whether leaves of a withdrawn root may still be valid: they are older than the roots that have stayed."""
         return bool(self._goal.barred) and all(
             self._now < each.activated_at + each.leaf_ttl_max for each in self._state.roots

@@ -31,19 +31,19 @@ export function explainer() {
 
 export const lastContact = (time) => (time ? relative(Math.min(Date.parse(time), serverTime() - 1)) : 'never');
 
-/** The presence of a holder or host. If the servers do not know it, its last contact follows. */
-export function presence({ Presence, AwaySince, LastContact, LastProofTime }) {
-  if (Presence === 'away') return [h('span', { class: 'warn' }, 'away'), AwaySince && h('small', null, 'since ', stamp(Date.parse(AwaySince)))];
-  if (Presence === 'connected' || Presence === 'gone') return Presence;
-  const contact = LastContact ?? LastProofTime;
-  return ['unknown', contact && h('small', null, `seen ${lastContact(contact)}`)];
-}
+const TONES = { failing: 'bad', offline: 'warn' };
 
+/** The state of a holder or host in one word. For one that is offline, its last contact follows. */
+export const state = (word, contact) => [h('span', { class: TONES[word] }, word),
+  word === 'offline' && contact && h('small', null, 'since ', stamp(Date.parse(contact)))];
+
+/** The table of `caserver holders`. */
 export function problemTable(holders, label = 'Holders with a problem') {
   const explained = explainer();
-  return table(label, ['Holder', 'Problem', column('Presence', 'n far')], holders.map((holder) =>
+  return table(label, ['Holder', 'State', column('Checked', 'far'), 'Cause'], holders.map((holder) =>
     h('tr', null,
-      h('th', { scope: 'row' }, holder.Service, h('small', null, `on ${holder.Holder}`)),
-      h('td', null, explained(holder)),
-      h('td', { class: 'n far' }, presence(holder)))));
+      h('th', { scope: 'row' }, holder.Service, h('small', null, `on ${holder.Holder}`), h('small', null, `ID ${holder.ID}`)),
+      h('td', null, state(holder.State, holder.LastContact)),
+      h('td', { class: 'far' }, holder.IsChecked ? 'yes' : 'no'),
+      h('td', null, explained(holder)))));
 }

@@ -3,7 +3,7 @@
 import { hasToken } from './api.js';
 import { $, answer, column, fill, h, settled, table } from './dom.js';
 import { toneOfCode } from './findings.js';
-import { explainer, presence, toneOf } from './holders.js';
+import { explainer, state, toneOf } from './holders.js';
 import { isRevoking, load, seen, setPath } from './live.js';
 import { isBlocker } from './revocation.js';
 import { count, plural, withCode } from './words.js';
@@ -30,15 +30,15 @@ export function drawHosts() {
   $('host-tools').hidden = isRefused;
   if (isRefused) fill('hosts', null, h('p', { class: 'soft' }, 'To see the hosts, your token needs the permission acl:read.'));
   if (!found?.Joined) return;
-  const columns = ['Host', 'Services and their reports', column('Presence', 'n')];
+  const columns = ['Host', 'Services', column('State', 'n')];
   const listed = found.Hosts.filter((host) => search || !isOnlyCounted(host));
   const more = found.Matched - listed.length;
   const explained = explainer();
   const counted = (number, words, tone) => number > 0 && h('span', { class: tone }, `${count(number)} ${words}`);
   fill('hosts',
     answer(count(found.Joined), counted(found.Failing, 'failing', toneOfCode('HolderFails')),
-      counted(found.Away, 'away', toneOfCode('HostsAway')),
-      counted(found.Vanished, 'vanished'), counted(found.Gone, 'gone'), found.Unknown !== 0 && counted(found.Silent, 'silent'),
+      counted(found.Away + found.Vanished + found.Gone + found.RunOnce, 'offline', found.Away > 0 && toneOfCode('HostsAway')),
+      found.Unknown !== 0 && counted(found.Silent, 'without a login for an hour'),
       counted(found.Shared, 'with a copied key'), found.JoinTokens > 0 && plural(found.JoinTokens, 'open join string')),
     [listed.length > 0 && table('Hosts', columns, listed.map((host) => row(host, explained))),
       !search && found.Vanished > 0 && h('p', { class: 'note' }, `${plural(found.Vanished, 'ephemeral machine has', 'ephemeral machines have')} vanished. `,
@@ -60,25 +60,32 @@ function row(host, explained) {
     h('th', { scope: 'row', title: ID }, Name || Description || ID.split('-')[0], h('small', null, facts.filter(Boolean).join(', '))),
     h('td', null, isShared && h('p', { class: toneOfCode('HostKeyShared') }, `One key is used on ${Machines.map(({ Address }) => Address).join(', ')}.`),
       reports(host, explained)),
-    h('td', { class: 'n' }, presence(host)));
+    h('td', { class: 'n' }, state(stateOf(host), host.AwaySince)));
 }
 
-/** One line for each service. A service without a problem counts as confirmed only if its host has said so. */
-function reports({ Services, Problems = [], Confirmed = [], Written = [] }, explained) {
+/** A host is as far as the most urgent one of its services. */
+function stateOf({ Presence, Problems = [], Machines = [], LacksLeaf }) {
+  const states = [...Problems.map(({ State }) => State), Machines.length > 1 && 'failing', Presence !== 'connected' && 'offline',
+    LacksLeaf && 'updating'];
+  return ['failing', 'offline', 'updating'].find((word) => states.includes(word)) ?? 'current';
+}
+
+/** One line for each service. A service without a problem counts as current only if its host has said so. */
+function reports({ Services, Problems = [], Confirmed = [], Written = [], Unverified = [], Presence }, explained) {
   const reported = new Set([...Problems.map(({ Service }) => Service), ...Confirmed, ...Written]);
   const fine = [
-    ...Confirmed.map((name) => [name, 'confirmed']),
-    ...Written.map((name) => [name, 'files written']),
+    ...[...Confirmed, ...Written].map((name) => [name, Presence === 'connected' ? current(!Unverified.includes(name)) : 'offline']),
     ...Services.filter((name) => !reported.has(name)).map((name) => [name, h('span', { class: 'soft' }, 'no report')]),
   ];
   const problems = Problems.toSorted((a, b) => b.IsFailing - a.IsFailing).map((each) => [each.Service, problem(each, explained)]);
   const shown = [...problems.slice(0, PROBLEMS_MAX), ...fine.slice(0, FINE_MAX)], more = problems.length + fine.length - shown.length;
-  return [h('ul', { class: 'reports' }, shown.map(([name, state]) => h('li', null, h('span', null, name), ' ', h('div', null, state)))),
+  return [h('ul', { class: 'reports' }, shown.map(([name, text]) => h('li', null, h('span', null, name), ' ', h('div', null, text)))),
     more > 0 && h('small', null, `and ${plural(more, 'more service')}`)];
 }
 
+const current = (isChecked) => `current, ${isChecked ? 'checked' : 'not checked'}`;
+
 function problem(holder, explained) {
   if (isBlocker(holder)) return h('span', { class: toneOf(holder) }, 'blocks the revocation');
-  if (holder.IsFailing) return explained(holder, 'failing');
-  return holder.Reason === 'Moving' ? `behind: ${holder.Problem}` : explained(holder, 'behind');
+  return holder.Reason === 'Moving' ? holder.State : explained(holder, holder.State);
 }

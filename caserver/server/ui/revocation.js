@@ -55,7 +55,7 @@ export function drawRevocation() {
   fill('revocation',
     answer(current < 0 ? 'Unfinished' : `Step ${current + 1} of ${STEPS.length}`,
       blockers.Total > 0 && h('span', { class: 'bad' }, plural(blockers.Total, 'holder blocks', 'holders block')),
-      found.Moving > 0 && `${count(found.Moving)} still moving`, skipped?.Total > 0 && `${count(skipped.Total)} skipped`),
+      found.Moving > 0 && `${count(found.Moving)} updating`, skipped?.Total > 0 && `${count(skipped.Total)} skipped`),
     [steps(current, found.OnHold),
       found.Waits.map(({ Seconds, Text }) => h('p', null, `Waiting up to ${duration(Seconds * SECOND)}: ${Text}.`)),
       blocking(blockers), found.PodAdvice?.length > 0 && h('pre', { class: 'mono' }, found.PodAdvice.join('\n')),
@@ -78,7 +78,7 @@ function blocking({ Total, Vanished = 0, Named, Unknown, Unsure }) {
     Vanished > 0 && h('p', null, h('span', { class: 'warn' }, `${plural(Vanished, 'holder is', 'holders are')} on vanished machines. `),
       withCode('If none of them still runs: `caserver holders dismiss -vanished`')),
     Unknown && h('p', { class: 'warn' }, `It is unknown who else needs the old root: ${Unknown}.`),
-    Unsure > 0 && h('p', { class: 'soft' }, `The presence of ${plural(Unsure, 'holder')} is not known yet.`),
+    Unsure > 0 && h('p', { class: 'soft' }, `${plural(Unsure, 'holder')} may still reconnect, or turn out to be offline.`),
   ];
 }
 
@@ -87,7 +87,7 @@ function waysPast({ Blockers: { Total, Skippable, Unknown }, Undelivered }) {
   const way = (text, flags) => h('p', null, text, command(`${CONTINUE} ${flags}`));
   return [
     Undelivered.length > 0 && way('When these partners have the new file, run:', Undelivered.map((name) => `-delivered=${name}`).join(' ')),
-    Skippable > 0 && way('A holder that is away catches up when it returns; until then, its program may accept the stolen leaves. '
+    Skippable > 0 && way('An offline holder catches up when it returns; until then, its program may accept the stolen leaves. '
       + `To go on without ${plural(Skippable, 'such holder')}, run:`, '-skip-away'),
     (Total > Skippable || Unknown) && way('Repair what you can, because a program that is cut off '
       + 'still accepts the stolen leaves, and may refuse honest peers. To cut off all that still block, run:', '-force'),

@@ -43,11 +43,13 @@ async def run(world: World, capsys: Capture, line: str, *, token: str = MASTER, 
 
 
 def test_hosts_are_sorted_by_failure_and_name_and_have_their_state_in_a_word(capsys: Capture) -> None:
+    moving = {"Service": "web", "Problem": "it moves", "IsFailing": False}
+    failing = {"Service": "web", "Problem": "it fails", "IsFailing": True}
     hosts = [
         host("1", "", Joined=False, LastProofTime=None, ExpirationTime=LATER),
-        host("2", "web-10", LastProofTime=EARLIER, Problems=[{"IsFailing": False}]),
-        host("3", "web-2", Problems=[{"IsFailing": False}, {"IsFailing": True}]),
-        host("4", "db", Problems=[{"IsFailing": False}]),
+        host("2", "web-10", LastProofTime=EARLIER, Problems=[moving]),
+        host("3", "web-2", Problems=[moving, failing]),
+        host("4", "db", Problems=[moving]),
         host("5", "Web-1"),
         host("6", "web-3", Machines=[{}, {}]),
         host("7", "late", Joined=False, LastProofTime=None, ExpirationTime=NOW),
@@ -56,14 +58,14 @@ def test_hosts_are_sorted_by_failure_and_name_and_have_their_state_in_a_word(cap
     rows, notes = answered(capsys, "hosts", hosts)[0].split("\n\n")
 
     assert rows.splitlines() == [
-        "Name    ID        Services  State    Last Contact",
-        "web-2   30000000  web       failing  3m ago",
-        "db      40000000  web       behind   3m ago",
-        "late    70000000  web       expired  -",
-        "Web-1   50000000  web       ok       3m ago",
-        "web-3   60000000  web       cloned   3m ago",
-        "web-10  20000000  web       silent   3h ago",
-        "-       10000000  web       invited  -",
+        "Name    ID        Services  State     Checked  Cause",
+        "web-2   30000000  web       failing   no       web: it fails",
+        "web-3   60000000  web       failing   no       several machines use its key",
+        "db      40000000  web       updating  no       web: it moves",
+        "late    70000000  web       expired   -        -",
+        "Web-1   50000000  web       current   no       -",
+        "web-10  20000000  web       offline   no       it has not logged in for 3h",
+        "-       10000000  web       invited   -        -",
     ]
     assert "caserver doctor" in notes
 
@@ -262,9 +264,9 @@ async def test_replace_with_your_own_token_spares_that_of_the_admin_shell(tmp_pa
         assert file.read_text() != manager
 
 
-async def test_a_leaf_that_was_fetched_by_hand_explains_why_revoke_waits(capsys: Capture) -> None:
+async def test_cert_says_that_nothing_renews_its_leaf(capsys: Capture) -> None:
     async with guarded() as world:
-        assert "rotate -wait` and `revoke` wait" in (await run(world, capsys, "cert web"))[0]
+        assert "Nothing renews this leaf.\n" in (await run(world, capsys, "cert web"))[0]
 
 
 async def test_revoke_takes_the_ids_that_the_lists_show(capsys: Capture) -> None:

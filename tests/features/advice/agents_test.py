@@ -94,8 +94,13 @@ async def test_an_unknown_certificate_at_the_checked_address_leads_to_that_setti
 
 @pytest.mark.parametrize(
     "settings",
-    [{"extra": {"Verified": False}}, {"confirms": False}, {"extra": {"Verified": False}, "configured": None}, None],
-    ids=["delivered", "written", "older agent", "no agent"],
+    [
+        {"extra": {"Verified": False}},
+        {"confirms": False, "extra": {"SelfReload": True}},
+        {"extra": {"Verified": False}, "configured": None},
+        None,
+    ],
+    ids=["delivered", "self_reload", "older agent", "no agent"],
 )
 async def test_the_remedy_of_an_unverified_program_is_a_check(place, settings):
     await (place.fleet.host("db-1", "db") if settings is None else place.fleet.checked("db-1", "db", **settings))

@@ -36,7 +36,7 @@ async def test_a_rotation_names_the_partner_that_it_waits_for_and_that_cannot_re
 
     await us.in_thread(lambda call, pause: follow(lambda: call(us.survey()), us.told.append, pause, printer=PLAIN))
 
-    assert "1 verified, 1 unable to report (partner eu.example).\n" in us.told[-1]
+    assert "(1 checked); no report comes from partner eu.example.\n" in us.told[-1]
     assert "Ask the operator of each partner" in us.told[-1]
 
 
@@ -47,7 +47,7 @@ async def test_a_revocation_names_the_partner_in_each_wait(net, us, capsys):
     await us.agent("web-2")
 
     with progress.shown_on(sys.stdout):
-        await us.revoke({"host": "web-1"}, printer=PLAIN)
+        await us.revoke({"host": "web-1"})
 
     waits = capsys.readouterr().out
     assert "Waiting for 1 holder to get the new trust bundle" not in waits
@@ -60,7 +60,7 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     await add_file_partner(us)
     await us.agent("web-1")
 
-    await us.revoke({"service": "web"}, printer=PLAIN)
+    await us.revoke({"service": "web"})
 
     assert [
         each for each in us.told if each.startswith("Waiting for partner eu.example: it has our bundle as a file; give")
@@ -68,7 +68,7 @@ async def test_a_revocation_asks_for_the_file_of_a_partner_and_names_it_in_the_r
     assert read(await us.ask({}))["UnablePartners"] == []
     assert [each["Partner"] for each in read(await us.ask({}))["Behind"]] == ["eu.example"]
     await us.revoke({"delivered": "eu.example"})
-    assert "1 unable to report (partner eu.example).\n" in await run(
+    assert "no report comes from partner eu.example.\n" in await run(
         "revoke -continue -settle=0s -delivered=eu.example"
     )
 

@@ -25,8 +25,8 @@ from caserver.server.operations.cluster import ReadAt, ReadIndex
 from caserver.server.providers.ports import Health
 from caserver.server.raft.ports import Leadership
 from tests.features.health.site import DOWN, FORMER, METRICS, REFUSED, site_of
-from tests.testkit.api.acl_world import get, put, secret_of
-from tests.testkit.api.revoking import read
+from tests.testkit.api.acl_world import MASTER, get, put, secret_of
+from tests.testkit.api.revoking import Agent, read
 from tests.testkit.api.world import running
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.fakes import settle
@@ -165,7 +165,7 @@ async def test_every_signal_learns_of_a_holder_that_would_block_a_revocation(sit
     await site.world.clock.advance(100)
     assert await site.agreed() == {}
 
-    await site.run("cert web")
+    await Agent(site.world, "db", MASTER).follow()
     await site.world.clock.advance(100)
 
     assert await site.agreed() == {"RevocationBlocked": "warning"}

@@ -65,7 +65,10 @@ async def test_dry_runs_and_doctor_name_the_blockers_until_they_are_dismissed(ru
     assert VANISHED in await run("holders dismiss -vanished -dry-run")
     assert (await findings(run), VANISHED in await run("holders")) == ([vanished], True)
     await run("holders dismiss -vanished")
-    assert (await findings(run), "2 verified, 3 gone" in await run("holders")) == ([], True)
+    assert (await findings(run), "2 current (2 checked), 3 dismissed or shut down" in await run("holders")) == (
+        [],
+        True,
+    )
 
 
 @pytest.mark.slow
@@ -82,7 +85,7 @@ async def test_another_protocol_is_shown_as_unverified_and_not_as_a_failure(flee
     (warning,) = (check for check in await findings(run) if "db-1" in check["Result"])
     assert (warning["IsWarning"], "remove check" in warning["Remedy"]) == (True, True)
     hosts = await run("hosts", None)
-    assert ("Not verified: db-1." in hosts, "failing" in hosts) == (True, False)
+    assert next(line.split()[3:5] for line in hosts.splitlines() if line.startswith("db-1")) == ["current", "no"]
 
 
 @pytest.mark.slow
@@ -102,7 +105,7 @@ async def test_a_blocked_revocation_is_shown_and_ends_with_0_after_the_repair(fl
 
     for words in ("revoke -host=shop-1", "revoke -continue"):
         result = await run(words)
-        assert "1 verified, 3 skipped" in result
+        assert "1 current (1 checked), 3 offline" in result
         assert (result.count(" host off-1"), result.count(VANISHED), "Mosquitto" in result) == (1, 1, False)
 
 
@@ -113,7 +116,7 @@ async def test_force_names_the_failing_host_before_the_others_that_it_cuts_off(f
 
     result = await run("revoke -continue")
 
-    assert result.index("is cut off") < result.index("web-1") < result.index("off-1") < result.index(VANISHED)
+    assert result.index("web-1") < result.index("off-1") < result.index(VANISHED) < result.index("are cut off")
 
 
 @pytest.mark.slow
@@ -130,19 +133,23 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
 
     result = fleet.told[-1]
     assert is_done(report, skips_away=skips_away) == (title != "is behind")
-    assert (f"Holder that {title}" in result, result.count(" host off-1"), result.count(VANISHED)) == (True, 1, 1)
+    assert (
+        ("is behind" if title == "is behind" else "still lack") in result,
+        result.count(" host off-1"),
+        result.count(VANISHED),
+    ) == (True, 1, 1)
     assert ("caserver holders -wait -skip-away\n" in result) == (title == "is behind")
     assert "Finished" in await run("holders -wait -skip-away")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("service", "state"), [("web", "ok"), ("billing", "failing")])
-async def test_a_machine_is_not_ok_without_a_leaf(world, run, service, state):
+@pytest.mark.parametrize(("service", "state"), [("web", "current"), ("billing", "failing")])
+async def test_a_machine_is_not_current_without_a_leaf(world, run, service, state):
     async def shown():
         return next(line.split()[3] for line in (await run("hosts")).splitlines() if line.startswith("cloud-new "))
 
     _, token, _ = await machines.joined(world, "new")
-    assert await shown() == "waiting"
+    assert await shown() == "updating"
 
     await Agent(world, service, token, configured=(service,)).follow()
     if state == "failing":

@@ -151,8 +151,9 @@ async def test_the_plan_and_doctor_name_the_failure_of_a_holder_that_is_away(fle
 
     plan = await fleet.finish("plan", "skip-away", host="shop-1")
 
-    assert "after CommandFailed: -skip-away does not skip it" in FROZEN.plan(plan, Retry(), force=False)
-    assert names_of(plan["Blockers"]) == "web on host web-1 (Away, after CommandFailed)"
+    shown = FROZEN.plan(plan, Retry(may_skip=True), force=False)
+    assert ("by its last report, its command exec" in shown, "-skip-away" in shown) == (True, False)
+    assert names_of(plan["Blockers"]) == "web on host web-1 (failing)"
 
 
 async def test_a_client_that_cannot_report_takes_over_only_from_a_silent_agent(fleet, web):

@@ -58,7 +58,7 @@ async def test_a_finished_rotation_says_that_a_program_may_not_have_loaded_its_f
         lambda call, pause: follow(lambda: call(fleet.survey()), fleet.told.append, pause, printer=PLAIN)
     )
 
-    assert "may still use its old files" in fleet.told[-1]
+    assert "may still use their old files: db on host db-1." in fleet.told[-1]
 
 
 async def test_a_finished_rotation_claims_no_root_for_a_holder_without_a_report(fleet, run):
@@ -157,5 +157,5 @@ async def test_without_any_holder_the_chains_fail_and_both_spellings_have_one_re
 
     (short,), (released,) = await chains(run), await chains(run, "connect ca doctor")
 
-    assert "0 confirmed" in short["Remedy"]
+    assert "no holder is known to be behind. Check" in short["Remedy"]
     assert released["Remedy"] == short["Remedy"]

@@ -225,7 +225,8 @@ async def test_a_host_that_a_restore_has_lost_is_dismissed_by_its_id(fleet):
     ("query", "status"),
     [
         ({"name": "db-1"}, 409),
-        ({"name": "db"}, 404),
+        ({"name": "db"}, 409),
+        ({"name": "d"}, 404),
         ({"name": ""}, 400),
         ({}, 400),
         ({"name": "db-1", "vanished": ""}, 400),
@@ -410,7 +411,8 @@ async def test_a_skipped_holder_does_not_block_although_its_service_is_denied(fl
 
 
 @pytest.mark.slow
-async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
+async def test_a_leaf_that_a_pod_may_have_is_foreseen_and_outlasts_force(fleet):
+    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
     record_leaves(fleet.world, "web")
     assert "no record" in (await fleet.survey())["Blockers"]["Unknown"]
     assert "no record" in (await fleet.finish("plan", host="shop-1"))["Blockers"]["Unknown"]
@@ -423,7 +425,8 @@ async def test_a_leaf_without_a_holder_is_foreseen_and_outlasts_force(fleet):
 
 
 @pytest.mark.slow
-async def test_unknown_holders_are_never_skipped_but_can_be_dismissed(fleet):
+async def test_a_leaf_that_a_pod_may_have_is_never_skipped_but_can_be_dismissed(fleet):
+    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
     record_leaves(fleet.world, "web")
     await fleet.finish("skip-away", host="shop-1")
     assert await fleet.run_for(80, step=20) is None

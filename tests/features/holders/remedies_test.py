@@ -35,15 +35,12 @@ async def remedies(run):
     return [holder["Remedy"] for holder in json.loads(await run("holders -format=json"))["Blockers"]["Named"]]
 
 
-@pytest.mark.parametrize("words", ["holders", "revoke -host=shop-1 -dry-run"])
-async def test_each_holder_that_is_away_has_a_dismissal_to_type(fleet, run, words):
+async def test_each_offline_agent_has_a_dismissal_to_type(fleet, run):
     await fleet.stop(await fleet.checked("web-1"), await fleet.checked("web-2"))
-    await run("cert web")
-    await fleet.pass_time(QUIET)
-    output = await run(words)
+    output = await run("holders")
 
     assert output.count("gone for good") == 1
-    assert await type_commands(run, output, "holders dismiss") == 3
+    assert await type_commands(run, output, "holders dismiss") == 2
     assert await remedies(run) == []
 
 
@@ -66,10 +63,10 @@ async def test_a_host_that_a_restore_has_dropped_joins_again(fleet, run):
     await fleet.stop(lost)
     output = await run("holders")
 
-    assert "a restore has dropped its host, so its agent cannot log in; join the machine again" in output
+    assert ("a restore has dropped its host" in output, "join the machine again" in output) == (True, True)
     await fleet.checked("web-1")
     assert await type_commands(run, output, "holders dismiss") == 1
-    assert lost.id not in await run("holders")
+    assert lost.id[:8] not in await run("holders")
 
 
 async def test_a_denied_service_is_allowed_only_on_a_condition(fleet, run):
@@ -86,16 +83,45 @@ async def test_a_denied_service_is_allowed_only_on_a_condition(fleet, run):
     assert await remedies(run) == []
 
 
-@pytest.mark.parametrize("given", ["web on token", "127.0.0.1"])
-async def test_a_part_of_a_name_dismisses_nothing_but_leads_to_the_command(fleet, run, given):
-    await run("cert web")
+@pytest.mark.parametrize(
+    "form",
+    ["{id}", "{name}", "{short}", "{service} on {name}", "{service} on {short}", "{service}", "{account}", "127.0.0.1"],
+)
+async def test_each_printed_name_of_a_holder_dismisses_it(fleet, run, form):
+    await run("cert tool")
+    await fleet.pass_time(QUIET)
+    (holder,) = (await fleet.survey())["Blockers"]["Named"]
+    name, account = holder["Holder"], holder["Holder"].split()[1]
+    given = form.format(
+        id=holder["ID"], name=name, short=name.replace(account, account[:8]), service="tool", account=account
+    )
+
+    assert "Dismissed 1 holder" in await run(f"holders dismiss '{given}'")
+    assert await remedies(run) == []
+    assert "Nothing changes" in await run(f"holders dismiss '{given}'")
+
+
+async def test_a_name_that_fits_several_holders_dismisses_none(fleet, run):
+    await fleet.stop(first := await fleet.checked("tool-1", "tool"), await fleet.checked("tool-2", "tool"))
+
+    assert f"{first.id[:8]} for tool on host tool-1" in await run("holders dismiss tool", 1)
+    assert len(await remedies(run)) == 2
+
+
+async def test_a_host_wins_over_the_service_with_its_name(fleet, run):
+    await fleet.stop(await fleet.checked("tool", "web"), await fleet.checked("other", "tool"))
+
+    assert "1 holder:\n  web on host tool\n" in await run("holders dismiss tool")
+
+
+async def test_a_service_in_the_name_spares_the_other_leaves_of_a_token(fleet, run):
+    await run("cert one")
+    await run("cert two")
     await fleet.pass_time(QUIET)
 
-    refusal = await run(f"holders dismiss '{given}'", 1)
+    await run("holders dismiss one")
 
-    assert len(await remedies(run)) == 1
-    assert await type_commands(run, refusal, "holders dismiss") == 1
-    assert await remedies(run) == []
+    assert [holder["Service"] for holder in (await fleet.survey())["Blockers"]["Named"]] == ["two"]
 
 
 async def test_a_printed_command_reaches_the_servers_by_the_flags_of_the_user(fleet, run, capsys, tmp_path):
@@ -125,7 +151,7 @@ async def test_the_remedy_of_a_blocked_revocation_is_that_of_its_blocker(fleet, 
 
     remedy = await revocation_remedy(run)
 
-    assert remedy.startswith("for web on host web-1, check that its agent runs")
+    assert remedy.startswith("for the offline holders, start the agent")
     assert remedy.endswith("cannot return now, run: caserver revoke -continue -skip-away")
-    await run(re.search("`caserver (holders dismiss .*)`", remedy)[1])
+    await fleet.finish("skip-away")
     assert await fleet.run_for(120) is not None

@@ -292,7 +292,7 @@ async def test_a_single_run_counts_as_written_and_is_named_at_the_end(fleet):
 
     assert (report["Step"], bool(report["RootIDs"]), seconds >= 14) == ("withdraw", True, True)
     assert named(report) == named(await fleet.survey(), "Holders") == [("host web-2", "Ended")]
-    assert any(line.startswith("Waiting for web on host web-2: its process has ended") for line in fleet.told)
+    assert report["Behind"][0]["IsFetchedOnce"]
 
     once.confirms = False
     await once.follow()

@@ -18,6 +18,7 @@ from tests.testkit.rigs.receipts import record_leaves
 from tests.testkit.rigs.record_disk import record_keeper
 
 fleet = checked_fleet.fleet
+UNKNOWN_READERS = ["unknown holders"], False
 
 
 async def restart(fleet, *, is_crash=False, pause=QUIET):
@@ -41,14 +42,45 @@ async def test_skip_away_gets_past_the_reader_of_a_cached_leaf(fleet):
     assert "laptop" in str(names((await fleet.status())["Skipped"]))
 
 
-async def test_a_crash_keeps_the_reader_and_admits_that_the_cache_may_have_had_others(fleet):
+async def test_a_crashed_server_that_returns_with_its_records_has_no_unknown_readers(fleet):
     await fetch_by_hand(fleet)
 
     await restart(fleet, is_crash=True)
+    await restart(fleet, is_crash=True)
 
-    assert await blockers(fleet) == (["laptop"], True)
-    read(await fleet.dismiss(name="unknown holders"))
     assert await blockers(fleet) == (["laptop"], False)
+
+
+async def test_skip_away_gets_past_readers_whose_records_are_lost(fleet):
+    record_leaves(fleet.world, "web")
+
+    assert await blockers(fleet) == UNKNOWN_READERS
+    await fleet.finish(host="shop-1")
+    assert await fleet.run_for(100, step=20) is None
+    await fleet.finish("skip-away")
+    assert await fleet.run_for(100) is not None
+    assert names((await fleet.status())["Skipped"]) == [("unknown holders", "NoNewLeaf")]
+
+
+async def test_a_signer_that_appears_ends_the_skip_of_unknown_readers(fleet):
+    record_leaves(fleet.world, "web")
+    await fleet.finish("skip-away", host="shop-1")
+
+    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
+
+    assert await fleet.run_for(100, step=10) is None
+    assert "may belong to pods" in (await fleet.status())["Unknown"]
+
+
+async def test_dismissed_readers_do_not_return_in_a_new_cluster_after_the_withdrawal(fleet):
+    record_leaves(fleet.world, "web")
+    read(await fleet.dismiss(name="unknown holders"))
+    await fleet.finish(host="shop-1")
+    assert await fleet.run_for(100, step=5) is not None
+
+    await start_from(fleet, MemoryDisk())
+
+    assert (await fleet.survey())["Holders"] == []
 
 
 async def test_a_pod_and_its_signer_stay_known(fleet):
@@ -172,7 +204,7 @@ async def test_a_wrong_clock_at_the_start_loses_no_record(fleet, hours):
 
     await start_from(fleet, await stored(fleet), clock_error=hours * HOUR)
 
-    assert await blockers(fleet) == (["laptop"], True)
+    assert await blockers(fleet) == (["laptop"], False)
 
 
 async def test_a_query_for_an_invalid_service_name_makes_no_record(fleet):
@@ -201,6 +233,7 @@ async def test_a_server_is_degraded_while_it_cannot_store_its_records(fleet):
 
 @pytest.mark.parametrize("hours", [-1, 0])
 async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_record_is_lost_later(fleet, hours):
+    record_leaves(fleet.world, "web")
     await fetch_by_hand(fleet)
     await restart(fleet, is_crash=True)
     read(await fleet.dismiss(name="unknown holders"))
@@ -209,7 +242,7 @@ async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_reco
     await start_from(fleet, await stored(fleet), clock_error=hours * HOUR)
     assert await blockers(fleet) == (["laptop"], False)
     await start_from(fleet, MemoryDisk(), clock_error=hours * HOUR)
-    assert await blockers(fleet) == ([], True)
+    assert await blockers(fleet) == UNKNOWN_READERS
 
     read(await fleet.dismiss(name="unknown holders"))
     assert await blockers(fleet) == ([], False)
@@ -223,7 +256,7 @@ async def test_a_dismissal_of_unknown_holders_covers_no_later_leaf_after_a_start
 
     record_leaves(fleet.world, "web")
 
-    assert await blockers(fleet) == ([], True)
+    assert await blockers(fleet) == UNKNOWN_READERS
 
 
 async def test_a_call_ends_a_dismissal_that_has_the_time_of_a_wrong_clock(fleet):

@@ -68,7 +68,7 @@ async def test_every_signal_shows_a_failing_reload_with_one_root_until_the_repai
     operator, acl = await token_with(fleet, 'operator = "read"'), await token_with(fleet, 'acl = "read"')
     commands = {f"connect ca {each}": operator for each in ("doctor", "status", "leaves", "leaves -root=former")}
     commands["acl host list"] = acl
-    assert "OK holders 1 confirmed, 1 only written, 0 unable to report\n" in await run("connect ca doctor")
+    assert "OK holders 2 current (1 checked)\n" in await run("connect ca doctor")
     await fleet.world.clock.advance(90)
 
     await web.report(Obstacle="CommandFailed")
@@ -223,7 +223,7 @@ async def test_a_moving_holder_is_only_counted_and_a_stopped_one_breaks_with_its
     await fleet.agent("web-1")
     seen = fleet.world.clock.now()
     await rotate(fleet)
-    assert await checks(fleet) == [("OK", "0 confirmed, 0 only written, 0 unable to report, 1 still moving", None)]
+    assert await checks(fleet) == [("OK", "1 updating", None)]
 
     await fleet.world.clock.advance(HOUR)
 
@@ -288,14 +288,14 @@ async def test_the_time_of_a_planned_restart_is_no_grace(fleet):
 
 
 @pytest.mark.slow
-async def test_holders_that_force_has_cut_off_are_broken_now(fleet):
+async def test_a_holder_that_force_has_cut_off_fails_only_if_a_check_has_seen_its_program(fleet):
     _, stopped, by_hand = await fleet.agent("web-1"), await fleet.agent("web-2"), await fleet.token("db")
     stopped.is_running = by_hand.is_running = False
     await fleet.revoke({"host": "web-1"}, force=True)
 
-    found = [(verdict, text.rpartition("; ")[2], seconds <= 0) for verdict, text, seconds in await checks(fleet)]
+    found = [(verdict, text.rpartition("; ")[2].partition(":")[0]) for verdict, text, _ in await checks(fleet)]
 
-    assert found == [("FAIL", risks.REFUSES_PEERS, True), ("WARN", risks.LEAF_REFUSED, True)]
+    assert found == [("FAIL", risks.REFUSES_PEERS), ("WARN", "offline, and without the present roots")]
     assert (await scrape(fleet))["holders_at_risk"] == 1
 
 
@@ -384,7 +384,7 @@ async def test_without_presence_doctor_says_that_a_revocation_waits_for_a_leaf_t
 async def test_without_holders_doctor_does_not_say_that_some_cannot_report(run):
     text = await run("connect ca doctor")
 
-    assert "0 unable to report\n" in text
+    assert "holders none has a leaf\n" in text
     assert "30 s for new leaves (no other workload agent would confirm them)" in text
 
 
@@ -412,10 +412,10 @@ async def test_doctor_names_a_partner_that_needs_a_file(fleet):
     assert ("30 s for partners" in text, text.endswith("your new files at eu.example")) == (True, True)
     for _ in range(2):  # the kept survey does not collect the partner
         assert await checks(fleet) == [
-            ("OK", "0 confirmed, 0 only written, 1 unable to report (partner eu.example)", None)
+            ("OK", "1 current (none checked); no report comes from partner eu.example", None)
         ]
     await fleet.host("web-1")
-    assert (await checks(fleet))[0][1].endswith("2 unable to report (partner eu.example and 1 more)")
+    assert (await checks(fleet))[0][1].endswith("1 offline; no report comes from partner eu.example")
 
 
 async def test_beside_an_older_server_no_holder_counts_as_confirmed():
@@ -423,7 +423,7 @@ async def test_beside_an_older_server_no_holder_counts_as_confirmed():
     async with fleet_of(dev=False, leader="n2", releases=releases) as fleet:
         await fleet.agent("web-1")
 
-        assert await checks(fleet) == [("OK", "0 confirmed, 0 only written, 1 unable to report", None)]
+        assert await checks(fleet) == [("OK", "1 current (none checked)", None)]
 
 
 async def test_below_the_root_of_a_company_doctor_promises_no_time(fleet, run):

@@ -109,7 +109,7 @@ async def test_silent_hosts_are_counted_and_deleted_together(world, run):
         await join(world, proof(world, OTHER_KEY))
     await world.clock.advance(LINGER)
 
-    assert "WARN  hosts        2 of 2 are away: gone, runs" in await run("connect ca doctor", None)
+    assert "WARN  hosts        2 of 2 are offline: gone, runs" in await run("connect ca doctor", None)
     for wrong in ("", "-silent-for=4w", "-silent-for=1h", "-silent-for=-5h"):
         await run(f"acl host prune {wrong}", 1)
     assert "No host was silent" in await run("acl host prune -silent-for=3h")

@@ -21,18 +21,20 @@ STATUS = {"Joined": 6, "Hosts": FLEET, "Shared": 0, "MissingSinceRestore": 0, "S
 PRESENT = {"Away": 0, "Vanished": 0, "Gone": 0, "Unknown": 0}
 
 
-def test_only_a_connected_host_is_ok_and_machines_that_end_by_themselves_are_counted(capsys):
-    failing = host("8", "spot-4", Ephemeral=True, Problems=[{"IsFailing": True}], **AWAY)
+def test_only_a_connected_host_is_current_and_machines_that_end_by_themselves_are_counted(capsys):
+    failing = host(
+        "8", "spot-4", Ephemeral=True, Problems=[{"IsFailing": True, "Service": "web", "Problem": "it fails"}], **AWAY
+    )
 
     rows, notes = answered(capsys, "hosts", [*FLEET, failing])[0].split("\n\n")
 
     assert rows.splitlines() == [
-        "Name    ID        Services  State    Presence",
-        "spot-4  80000000  web       failing  away for 3m",
-        "db      10000000  web       ok       connected",
-        "new     40000000  web       -        unknown",
-        "off     20000000  web       -        away for 3m",
-        "old     30000000  web       -        gone",
+        "Name    ID        Services  State    Checked  Cause",
+        "spot-4  80000000  web       failing  no       web: it fails",
+        "db      10000000  web       current  no       -",
+        "new     40000000  web       offline  no       it may still reconnect after a change among the servers",
+        "off     20000000  web       offline  no       its agent is out of contact for 3m",
+        "old     30000000  web       offline  no       it has shut down, or was dismissed",
     ]
     assert re.sub(r" -http-addr=\S+", "", notes).splitlines()[:2] == [
         "Vanished: 2 ephemeral machines. If none still runs: caserver holders dismiss -vanished",
@@ -46,27 +48,30 @@ def test_the_other_forms_list_every_machine(capsys, line):
 
 
 def test_a_connected_host_without_a_check_is_named(capsys):
-    unchecked = host("8", "cache", Presence="connected", Unverified=["web"])
+    unchecked = host("8", "cache", Presence="connected", Confirmed=["web"], Unverified=["web"])
+    checked = host("9", "edge", Presence="connected", Confirmed=["web"])
 
-    assert "Not verified: cache." in answered(capsys, "hosts", [*FLEET, unchecked])[0]
+    rows = answered(capsys, "hosts", [unchecked, checked])[0].splitlines()
+
+    assert [row.split()[3:5] for row in rows[1:]] == [["current", "no"], ["current", "yes"]]
 
 
 def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
     shown = " ".join(answered(capsys, "hosts read off", FLEET, FLEET)[0].split())
 
-    assert "State: unknown" in shown
+    assert "State: offline; its agent is out of contact for 3m" in shown
     assert "Presence: away since 2026-11-23 11:57:00" in shown
 
 
 @pytest.mark.parametrize(
     ("counts", "result", "warns"),
     [
-        (PRESENT, "6 joined, none is silent", False),
-        (PRESENT | {"Away": 1, "Vanished": 2, "Silent": 3}, "1 of 6 is away: off", True),
-        (PRESENT | {"Vanished": 2, "Silent": 2}, "6 joined, 2 vanished", False),
+        (PRESENT, "6 joined, none is offline", False),
+        (PRESENT | {"Away": 1, "Vanished": 2, "Silent": 3}, "1 of 6 is offline: off", True),
+        (PRESENT | {"Vanished": 2, "Silent": 2}, "6 joined, 2 offline", False),
         (PRESENT | {"Unknown": 6, "Silent": 1}, "1 of 6 have not logged in for an hour", True),
         ({"Silent": 1}, "1 of 6 have not logged in for an hour", True),
-        ({}, "6 joined, none is silent", False),
+        ({}, "6 joined, none is offline", False),
     ],
 )
 def test_doctor_goes_by_presence_and_by_logins_only_without_it(counts, result, warns):

@@ -67,7 +67,7 @@ async def test_rejoin_and_prune_bar_no_machine_and_prune_spares_one_that_has_lef
     assert "unless it joins with a JWT" in await run("hosts prune -silent-for=2h -force")
 
     assert await bars(world) == []
-    assert (await run("hosts -all")).splitlines()[1].split()[::3][:2] == ["cloud-left", "left"]
+    assert (await run("hosts -all")).splitlines()[1].split()[::3][:2] == ["cloud-left", "offline"]
 
 
 async def test_the_plan_of_a_login_names_the_flag_that_bars_its_subject(world, run):

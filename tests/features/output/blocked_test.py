@@ -20,7 +20,7 @@ async def test_a_host_that_is_away_is_named_once_with_one_way_past_it(command, t
     assert (printed.count("  host db-1  "), printed.count(" -skip-away\n"), "-force" in printed) == (1, 1, False), (
         printed
     )
-    assert printed.count("holders dismiss") == 1
+    assert "holders dismiss" not in printed
     assert printed.splitlines()[-1].startswith("Not finished")
 
 
@@ -48,9 +48,9 @@ async def test_the_result_lists_the_remaining_blockers_if_one_has_recovered(tmp_
         place.fleet.each_second.append(start)
         code, printed = await place.type(["revoke", "-service=api"])
 
-    end = printed.partition("Holder that is behind")[2]
+    end = printed.rpartition("Cause\n")[2]
     assert (code, "host db-1" in end, "host db-2" in end) == (1, False, True), printed
-    assert printed.count("holders dismiss 'host db-2'") == printed.count(" -skip-away\n") == 1, printed
+    assert printed.count(" -skip-away\n") == 1, printed
 
 
 @pytest.mark.parametrize("fault", ["fails", "is away"])

@@ -327,7 +327,7 @@ async def test_holders_that_the_servers_have_forgotten_are_not_taken_for_accepti
 
     trial = read(await configure(fleet, MLDSA, "plan"))["Trial"]
 
-    assert (trial["Accepting"], [each["Service"] for each in trial["Unchecked"]]) == ([], ["web", "(unknown)"])
+    assert (trial["Accepting"], [each["Service"] for each in trial["Unchecked"]]) == ([], ["db", "web", "(unknown)"])
 
 
 async def test_a_second_trial_does_not_replace_the_open_one(fleet):

@@ -150,11 +150,11 @@ async def test_force_does_not_wait_again_for_the_unknown_readers_of_a_cache(flee
     async with fleet_of(seed=2, cluster_id="838f036d-2872-2c69-9558-000000000002") as new:
         await restore(new, await save(fleet))
         report = await new.revoke({"host": "web-1"})
-        assert (bool(report["RootIDs"]), "(services: db)" in report["Unknown"]) == (True, True)
+        assert [(each["Service"], each["Holder"]) for each in report["Behind"]] == [("db", "unknown holders")]
 
         began, forced = new.world.clock.monotonic(), await new.revoke({}, force=True)
 
-        assert (forced["RootIDs"], forced["Unknown"]) == ([], report["Unknown"])
+        assert (forced["RootIDs"], forced["HoldersBehind"]) == ([], 1)
         assert new.world.clock.monotonic() - began == 7 + 7
 
 

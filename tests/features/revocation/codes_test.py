@@ -7,7 +7,6 @@ import pytest
 from caserver.cli import main
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.revoke_narrator import Narrator
-from caserver.cli.ca.revoke_texts import RevocationPrinter
 from tests.testkit.cli.led_revocations import DONE, OPEN, Watched, group
 from tests.testkit.doubles.scripted import scripted_server
 
@@ -91,7 +90,7 @@ def test_a_warning_goes_to_standard_error_if_the_output_breaks(capsys, steps):
     def tell(_line):
         raise BrokenPipeError
 
-    narrator = Narrator(tell, RevocationPrinter(), Retry(), force=False)
+    narrator = Narrator(tell, Retry(), force=False)
     first = OPEN | {
         "Warnings": ["it stays"],
         "WarningCodes": [coded("JoinTokenStays", id="7")],
@@ -117,7 +116,7 @@ def test_a_plan_asks_for_the_partners_only_if_they_confirm(server, run, code, la
 
 
 def test_a_holder_that_spells_a_command_keeps_its_name(run):
-    holder = {"Service": "web", "Holder": "host caserver agent"}
+    holder = {"Service": "web", "Holder": "host caserver agent", "Reason": "Delivered"}
 
     assert "host caserver agent" in run("revoke -continue", DONE | {"Unverified": group(holder)})
 

@@ -342,7 +342,7 @@ def test_the_result_says_how_many_programs_nobody_has_looked_at(server, capsys, 
     assert revoke(server, "-continue") == 0
 
     shown = capsys.readouterr().out
-    assert ("for 2 holders" in shown, "restart such" in shown) == (bool(unchecked),) * 2
+    assert ("the old root is gone in 2 holders" in shown) == bool(unchecked)
     assert ("Services refuse the stolen leaves." in shown) == (not unchecked)
 
 

@@ -41,17 +41,17 @@ async def test_doctor_names_a_host_that_stops_before_the_chains_are_shortened(fl
     agent = await rotate(fleet)
     await fleet.pass_time(pause)
     agent.is_running = False
-    assert await doctor(fleet) == ["2 confirmed, 0 only written, 0 unable to report"]
+    assert await doctor(fleet) == ["2 current (2 checked)"]
 
     await shorten(fleet, 1)
-    assert await doctor(fleet) == ["1 confirmed, 0 only written, 0 unable to report, 1 still moving"]
+    assert await doctor(fleet) == ["1 current (1 checked), 1 updating"]
 
     assert named(await fleet.revoke({})) == [("host web-2", "Silent")]
     (line,) = await doctor(fleet)
-    assert line.startswith("web on host web-2: it has not confirmed the change (last contact: ")
+    assert line.startswith("web on host web-2: it is out of contact (last contact: ")
 
     await agent.follow()
-    assert await doctor(fleet) == ["2 confirmed, 0 only written, 0 unable to report"]
+    assert await doctor(fleet) == ["2 current (2 checked)"]
 
 
 async def test_doctor_does_not_name_a_single_run_that_the_command_does_not_await_yet(fleet):
@@ -61,7 +61,7 @@ async def test_doctor_does_not_name_a_single_run_that_the_command_does_not_await
 
     await shorten(fleet, 100)
 
-    assert await doctor(fleet) == ["1 confirmed, 1 only written, 0 unable to report"]
+    assert await doctor(fleet) == ["1 current (1 checked), 1 offline"]
 
 
 @pytest.mark.slow
@@ -88,4 +88,4 @@ async def test_a_link_to_a_root_that_stays_holds_up_nobody(fleet, step):
     await fleet.world.fetch("PUT", f"/v1/connect/ca/rotate?token={MASTER}")
     await fleet.pass_time(100)
 
-    assert (len(fleet.state.roots), await doctor(fleet)) == (3, ["2 confirmed, 0 only written, 0 unable to report"])
+    assert (len(fleet.state.roots), await doctor(fleet)) == (3, ["2 current (2 checked)"])

@@ -18,10 +18,18 @@ older_server = older_revocations.server
 
 def holder(name, reason, **more):
     words = {"Reason": reason, "Problem": f"problem {reason}", "Remedy": f"remedy {reason}"}
-    return {"Service": "web", "Holder": f"host {name}", "DueAt": None, "LastContact": None, **words, **more}
+    return {
+        "Service": "web",
+        "Holder": f"host {name}",
+        "DueAt": None,
+        "LastContact": None,
+        "IsSkippable": False,
+        **words,
+        **more,
+    }
 
 
-AWAY = holder("off", "Away", Presence="away", AwaySince="2027-01-01T10:00:00Z")
+AWAY = holder("off", "Away", Presence="away", AwaySince="2027-01-01T10:00:00Z", IsSkippable=True)
 FAILING = holder("typo", "CommandFailed", Presence="connected", IsFailing=True)
 
 
@@ -119,9 +127,9 @@ def test_ctrl_c_says_that_the_revocation_continues(server, capsys, force):
 
 @pytest.mark.parametrize(
     ("blockers", "flags"),
-    [([], []), ([AWAY], ["-skip-away"]), ([FAILING], ["-force"]), ([FAILING, AWAY], ["-skip-away", "-force"])],
+    [([], []), ([AWAY], ["-skip-away"]), ([FAILING], []), ([FAILING, AWAY], ["-skip-away"])],
 )
-def test_a_plan_has_the_line_that_gets_past_its_blockers(server, capsys, blockers, flags):
+def test_a_plan_offers_only_the_line_that_gets_past_offline_holders(server, capsys, blockers, flags):
     server.answers(json.dumps(OPEN | blocked_by(*blockers)))
 
     assert revoke(server, "-host=it's $mine", "-dry-run", "-settle=1m", "-token=secret") == 0
@@ -137,17 +145,20 @@ def test_failing_holders_come_first_and_vanished_ones_share_a_line(server, capsy
     assert revoke(server, "-continue", "-force") == 0
 
     shown = capsys.readouterr().out
-    assert shown.index("host typo") < shown.index("away since 2027") < shown.index("150 holders on vanished machines")
-    assert (shown.count("remedy Away"), " more\n" in shown) == (1, False)
+    assert shown.index("host typo") < shown.index("host off") < shown.index("150 holders on vanished machines")
+    assert (shown.count("remedy CommandFailed"), " more\n" in shown) == (1, False)
 
 
 @pytest.mark.parametrize(
     ("left", "named"),
     [
-        ({"Gone": 3}, "2 verified, 3 gone."),
+        ({"Gone": 3}, "2 current (2 checked), 3 dismissed or shut down."),
         ({"Unverified": group(holder("plain", "Delivered"))}, "host plain"),
-        ({"CutOff": group(AWAY)}, "cut off earlier"),
-        ({"Skipped": group(AWAY), "Behind": [AWAY | {"IsSkipped": True}], "HoldersBehind": 1}, "was skipped"),
+        ({"CutOff": group(AWAY)}, "may still trust the old root"),
+        (
+            {"Skipped": group(AWAY), "Behind": [AWAY | {"IsSkipped": True}], "HoldersBehind": 1},
+            "But the skipped holders",
+        ),
     ],
 )
 def test_the_result_claims_only_what_was_verified(server, capsys, left, named):
@@ -161,13 +172,13 @@ def test_the_result_claims_only_what_was_verified(server, capsys, left, named):
 
 
 @pytest.mark.parametrize("unverified", [[], [holder("plain", "Delivered")]], ids=["verified", "only delivered"])
-def test_the_result_warns_that_a_program_without_a_check_may_still_accept_the_thief(server, capsys, unverified):
+def test_the_result_names_a_program_without_a_check(server, capsys, unverified):
     server.answers(json.dumps(DONE | {"Unverified": group(*unverified)}))
 
     assert revoke(server, "-continue") == 0
 
     shown = capsys.readouterr().out
-    assert ("for 1 holder, no check" in shown, "still accept the stolen leaves" in shown) == (bool(unverified),) * 2
+    assert ("the old root is gone in web on host plain." in shown) == bool(unverified)
 
 
 def test_the_leader_learns_that_the_operator_was_asked_for_the_last_file():

@@ -153,7 +153,6 @@ async def _restart(world, *, is_crash):
     _require(world.state.level >= 5)
     await world.cluster.restart_from_disk(is_crash=is_crash)
     world.is_resumed = True
-    world.may_lack_readers |= is_crash and bool(world.laptop.leaf)
 
 
 async def _pass_time(world, hours):

@@ -119,9 +119,9 @@ def _wrong_course(world, document):
         return
     if document["OnHold"] != world.orders.is_held:
         yield "the revocation is on hold without a reason" if document["OnHold"] else "the revocation is not on hold"
-    skipped = signals.Signal("revoke", signals.named(document, "Skipped"))
+    skipped = signals.named(document, "Skipped")
     for holder in world.holders:
-        if skipped.names(holder) and not holder.is_skipped:
+        if any(holder.name in line for line in skipped) and not holder.is_skipped:
             yield f"{holder.name} is skipped, although it has failed, has called, or was not away at this -skip-away"
 
 
@@ -176,11 +176,11 @@ async def of_repair(world, tried):
 
 
 async def _go_on(world):
-    """Only forgotten readers of a cache need ``-force``, and only a request of release 0.4.0 a further command."""
+    """Only forgotten readers of a cache need ``-skip-away``, and only a request of release 0.4.0 a further command."""
     document = await world.cluster.revocation()
     if document is None or document["Fault"]:  # the root of a company has cross-signed a revoked root
         await EVENTS["revoke -all"].happen(world)
-    elif document["Unknown"] and world.may_lack_readers:
-        await EVENTS["-force"].happen(world)
+    elif world.may_lack_readers and any("unknown holders" in line for line in signals.named(document, "Blockers")):
+        await EVENTS["-skip-away"].happen(world)
     else:
         await EVENTS["leader looks" if job_of(world.state) else "step by hand"].happen(world)

@@ -107,7 +107,7 @@ def test_without_evidence_each_step_waits_for_the_delay_and_is_not_verified(chec
         steps = 3 if pods[-1].asks_for_certificate else 2  # otherwise the check sees the shorter chain
         assert steps * 95 < seconds < 3 * 95 + 60
         assert named(result["Unverified"]) == [(f"secret {WEB}", reason, last.title * has_pod)]
-        assert "Holder that is not verified" in world.told[-1]
+        assert f"secret {WEB}" in world.told[-1]
 
     play(story)
 

@@ -22,7 +22,7 @@ from caserver.server.state.views.links import offered
 from tests.testkit.api.acl_world import MASTER, get, guarded, put
 from tests.testkit.api.hosts import KEY, join, made, proof
 from tests.testkit.api.world import World
-from tests.testkit.cli.narration import FROZEN, stepping
+from tests.testkit.cli.narration import stepping
 from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.rigs.nodes import split_chain
@@ -235,7 +235,7 @@ class Fleet:
         for action in self.each_second:
             await action()
 
-    async def revoke(self, query, *, force=False, settle=None, printer=FROZEN):
+    async def revoke(self, query, *, force=False, settle=None):
         """Run the command to its end, and return its last report."""
 
         def run(call, pause):
@@ -245,7 +245,7 @@ class Fleet:
                     raise CommandFailed(answer.text) from UnexpectedResponse(answer.status, answer.text)
                 return json.loads(answer.text)
 
-            return stepping(send, pause, self.told.append, force=force, settle=settle, printer=printer).finish(query)
+            return stepping(send, pause, self.told.append, force=force, settle=settle).finish(query)
 
         return await self.in_thread(run)
 

@@ -13,13 +13,13 @@ PLAIN = RevocationPrinter()
 FROZEN = FrozenRevocationPrinter()
 
 
-def stepping(send, pause, tell, *, force, settle, printer=FROZEN):
-    narrator = Narrator(_as_printed(tell), printer, Retry(), force=force)
+def stepping(send, pause, tell, *, force, settle):
+    narrator = Narrator(_as_printed(tell), Retry(), force=force)
     return Run(send, pause, narrator, force=force, settle=settle)
 
 
-def watching(send, read, pause, tell, *, force, settle, printer=FROZEN):
-    narrator = Narrator(_as_printed(tell), printer, Retry(may_skip=True), force=force)
+def watching(send, read, pause, tell, *, force, settle):
+    narrator = Narrator(_as_printed(tell), Retry(may_skip=True), force=force)
     return Watch(send, read, pause, narrator, force=force, settle=settle)
 
 

@@ -17,9 +17,9 @@ def test_a_result_that_cuts_a_list_names_the_command_for_longer_lists(total, is_
         for count in (total, 1)
     )
 
-    paragraphs = left_out(skipped, None, unverified)
+    paragraphs = left_out("Title", skipped, None, unverified)
 
-    assert (paragraphs[-1] == "For longer lists, run: caserver holders") == is_cut
+    assert (paragraphs[-1] == "For the whole list, run: caserver holders") == is_cut
 
 
 @pytest.mark.parametrize(

@@ -22,6 +22,6 @@ def test_doctor_does_not_say_that_all_checks_have_passed_if_it_could_not_make_on
 def test_the_plan_of_a_rotation_says_that_unknown_holders_block():
     blockers = {"Total": 0, "Vanished": 0, "Named": [], "Skippable": 0, "Unknown": "n1 has crashed", "Unsure": 0}
 
-    paragraphs = rotation_blockers({"Blockers": blockers}, Retry(), skips_away=True)
+    paragraphs = rotation_blockers({"Blockers": blockers}, Retry(), skips_away=True, is_cross_signed=True)
 
     assert paragraphs == ["Unknown holders block -wait: n1 has crashed."]

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from datetime import datetime
 from typing import Annotated
 
 from msgspec import Meta
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
+from caserver.common.holder_names import short_id
+from caserver.health.holder_states import HolderState
+from caserver.pki.effect_report import Obstacle
 from caserver.server.api.documents.ca import Count, Document, instant
+from caserver.server.holders.evidence import Evidence
 from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Group
 from caserver.server.holders.presence import Presence
-from caserver.server.holders.reasons import FAILURES
+from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.remedies import words_of
 from caserver.server.holders.risks import Risk
 from caserver.server.node.survey import Survey
@@ -32,6 +37,9 @@ DueSeconds = Annotated[
     int, Meta(description="Until the last planned move: of exec_roots, a pod, or a partner that polls.")
 ]
 
+_ABSENCES = frozenset({Reason.ENDED, Reason.NO_NEW_LEAF})
+_SEEN_BY_CHECK = frozenset({Reason.VERIFIED, Obstacle.NOT_LOADED, Obstacle.SECRET_REJECTED})
+
 
 def end_of_grace(failing: Iterable[tuple[Finding, Risk | None]]) -> datetime | None:
     """Return until when all these failures are only pending; None if one has no grace. A holder that breaks has no more."""
@@ -40,7 +48,7 @@ def end_of_grace(failing: Iterable[tuple[Finding, Risk | None]]) -> datetime | N
 
 
 class Straggler(Document, frozen=True):
-    """A holder that lacks the present roots or a leaf under them, or that reports a failure."""
+    """One holder of one service, with its state and the cause."""
 
     service: str
     holder: str
@@ -67,6 +75,14 @@ class Straggler(Document, frozen=True):
         datetime | None, Meta(description="In Holders: when the grace of a failed order ends; otherwise null.")
     ] = None
     command: Annotated[str, Meta(description="The command with which Remedy ends; otherwise empty.")] = ""
+    id: Annotated[str, Meta(description="Short; the same for all services of a holder.")] = ""
+    state: HolderState = HolderState.UPDATING
+    is_checked: Annotated[
+        bool, Meta(description="Whether a check has looked for the present roots in its program.")
+    ] = False
+    is_fetched_once: Annotated[bool, Meta(description="Whether it was fetched by hand, or with -once.")] = False
+    lacks_reload: Annotated[bool, Meta(description="Whether nothing tells its program to load new files.")] = False
+    keeps_working: Annotated[bool, Meta(description="In Holders: it is behind, but no rotation waits for it.")] = False
 
     @classmethod
     def of(cls, found: Finding, risk: Risk | None = None, host: Host | None = None) -> Straggler:
@@ -97,6 +113,11 @@ class Straggler(Document, frozen=True):
             pod=found.pod,
             pending_until=end_of_grace([(found, risk)]),
             command=remedy.ending,
+            id=short_id(found.holder, found.host_id),
+            state=found.state,
+            is_checked=found.reason in _SEEN_BY_CHECK,
+            is_fetched_once=found.is_fetched_once,
+            lacks_reload=found.lacks_reload,
         )
 
     @classmethod
@@ -107,7 +128,18 @@ class Straggler(Document, frozen=True):
     @classmethod
     def all_of(cls, survey: Survey, acl: ACLState, findings: Iterable[FullFinding]) -> tuple[Straggler, ...]:
         """Build the documents of these findings, with their risks."""
-        return tuple(cls.of(each, survey.risks.get(each), acl.host(each.host_id)) for each in findings)
+        return tuple(
+            replace(
+                cls.of(each, survey.risks.get(each), acl.host(each.host_id)), keeps_working=keeps_working(survey, each)
+            )
+            for each in findings
+        )
+
+
+def keeps_working(survey: Survey, finding: FullFinding) -> bool:
+    """Return whether a leaf that was fetched once works on both sides, as after a cross-signed rotation."""
+    risk = survey.risks.get(finding)
+    return finding.is_fetched_once and finding.is_skippable and risk is not None and risk.at > survey.timing.now
 
 
 class HolderGroup(Document, frozen=True):
@@ -122,6 +154,15 @@ class HolderGroup(Document, frozen=True):
         """Build the document."""
         return HolderGroup(group.total, group.vanished, Straggler.each_of(acl, group.named))
 
+    @staticmethod
+    def of_absent(group: Group, acl: ACLState) -> HolderGroup:
+        """Like ``of``, for the lists in which the released code of each absence is Away."""
+        named = tuple(
+            replace(each, reason=Reason.AWAY) if each.away_since and each.reason in _ABSENCES else each
+            for each in Straggler.each_of(acl, group.named)
+        )
+        return HolderGroup(group.total, group.vanished, named)
+
 
 class Blockers(HolderGroup, frozen=True):
     """The holders at which a revocation stops until an operator acts."""
@@ -133,7 +174,33 @@ class Blockers(HolderGroup, frozen=True):
     @classmethod
     def with_doubts(cls, group: Group, acl: ACLState, unknown: str, unsure: int) -> Blockers:
         """Build the document."""
-        return cls(**asdict(HolderGroup.of(group, acl)), skippable=group.skippable, unknown=unknown, unsure=unsure)
+        return cls(
+            **asdict(HolderGroup.of_absent(group, acl)), skippable=group.skippable, unknown=unknown, unsure=unsure
+        )
+
+
+class StateCounts(Document, frozen=True):
+    """The holders by their states; one for each service."""
+
+    current: Count
+    updating: Count
+    failing: Count
+    offline: Count
+
+    @classmethod
+    def of(cls, evidence: Evidence) -> StateCounts:
+        """Build the document. A holder in several lists has the most urgent state."""
+        listed = (*evidence.findings, *evidence.blockers, *evidence.away)
+        states = {
+            (each.service, each.holder, each.host_id): state
+            for state in reversed(HolderState)
+            for each in listed
+            if each.state is state
+        }
+        counts = Counter(states.values())
+        others = evidence.confirmed + evidence.written + evidence.unable + len(evidence.behind) - len(states)
+        counts[HolderState.CURRENT] += max(0, others)
+        return cls(**{state.value: counts[state] for state in HolderState})
 
 
 Unverified = Annotated[HolderGroup, Meta(description="Nothing waits for them, but nobody has seen their roots.")]

@@ -132,6 +132,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
     presence: Annotated[str, Meta(description="In lists: connected, away, gone or unknown.")] = ""
     away_since: datetime | None = None
+    runs_once: Annotated[bool, Meta(description="In lists: it is away, because its agent runs with -once.")] = False
     lacks_leaf: Annotated[
         bool, Meta(description="In lists: it is connected, but no leaf or report of it is known.")
     ] = False
@@ -202,5 +203,8 @@ class HostsStatus(Document, frozen=True):
     vanished: Annotated[Count, Meta(description="Ephemeral machines that are out of contact.")]
     gone: Annotated[Count, Meta(description="Hosts that have shut down, or that an operator has dismissed.")]
     unknown: Annotated[Count, Meta(description="Hosts whose presence is unknown, as just after an election.")]
+    run_once: Annotated[
+        Count, Meta(description="Hosts between two runs with -once. No other count of absent hosts has them.")
+    ]
     matched: Count
     hosts: tuple[HostAnswer, ...]

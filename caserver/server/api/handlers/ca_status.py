@@ -20,6 +20,7 @@ from caserver.common.awaiting import first, within
 from caserver.common.environment import epoch_seconds, release
 from caserver.common.text.fields import go_duration
 from caserver.errors import InvalidQuery
+from caserver.health.holder_states import HolderState
 from caserver.pki.certificates import describe
 from caserver.pki.chain import accepts
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
@@ -29,6 +30,7 @@ from caserver.server.api.freshness import block, fresh_state, metadata, refresh,
 from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.holders.census import Census, Lag
 from caserver.server.holders.findings import rank_of
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.holders.progress import Progress, progress
 from caserver.server.holders.remedies import words_of
 from caserver.server.node.survey import Survey
@@ -99,6 +101,7 @@ class Holder(Document, frozen=True):
     problem: str = ""
     remedy: str = ""
     last_contact: datetime | None = None
+    state: HolderState = HolderState.UPDATING
 
     @classmethod
     def of(cls, survey: Survey, service: str, name: str, leaf: LeafBatch) -> Holder:
@@ -107,7 +110,9 @@ class Holder(Document, frozen=True):
         if found is None:
             return holder
         (problem, remedy), contact = words_of(found), instant(found.last_contact) if found.last_contact else None
-        return replace(holder, reason=found.reason, problem=problem, remedy=str(remedy), last_contact=contact)
+        return replace(
+            holder, reason=found.reason, problem=problem, remedy=str(remedy), last_contact=contact, state=found.state
+        )
 
     @classmethod
     def some(cls, survey: Survey, services: Iterable[str], most: int) -> tuple[Holder, ...]:
@@ -234,7 +239,7 @@ class ServiceStatus(Document, frozen=True):
             expires_at=instant(leaf.not_after),
             holders_behind=len(census.behind.get(service, ())),
             behind=Holder.some(survey, [service], PAGE),
-            holders_unknown=service in census.unknown,
+            holders_unknown=service in census.unknown or UNKNOWN.text in census.behind.get(service, ()),
             failing=failing,
         )
 

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 from datetime import datetime
 from math import ceil
+from operator import attrgetter
 from typing import Annotated
 
 from msgspec import Meta
 from msgspec.structs import replace
 
+from caserver.common.holder_names import short_id
 from caserver.errors import InvalidQuery
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
@@ -25,6 +27,7 @@ from caserver.server.api.documents.holders import (
     Gone,
     HolderGroup,
     Moving,
+    StateCounts,
     Straggler,
     Unable,
     UnablePartners,
@@ -32,6 +35,7 @@ from caserver.server.api.documents.holders import (
     Verified,
     Written,
     end_of_grace,
+    keeps_working,
 )
 from caserver.server.api.freshness import fresh_state, reached
 from caserver.server.api.handlers.ca_status import Doubt
@@ -41,6 +45,7 @@ from caserver.server.holders.evidence import add_partners, unable_partners
 from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
+from caserver.server.holders.risks import reload_risks
 from caserver.server.node.survey import Survey
 from caserver.server.operations.revocation import DismissHolders
 from caserver.server.state.machine.federation_apply import partners_of
@@ -103,10 +108,21 @@ class Holders(Document, frozen=True):
     cut_off: CutOff
     verified: Verified
     gone: Gone
-    awaited: Annotated[Count, Meta(description="Holders that are behind, without absent ones that are cut off.")]
+    awaited: Annotated[
+        Count,
+        Meta(description="Holders that are behind, without those that keep working, and absent ones that are cut off."),
+    ]
     awaited_away: Annotated[Count, Meta(description="Those of them that skip-away gets past.")]
     pending_until: Annotated[
         datetime | None, Meta(description="The earliest PendingUntil of all that fail; null if one has none.")
+    ]
+    states: StateCounts
+    checked: Annotated[
+        HolderGroup, Meta(description="The current holders in whose programs a check has seen the roots.")
+    ]
+    keep_working: Annotated[
+        HolderGroup,
+        Meta(description="They were fetched once and are behind, but the old root has cross-signed the new one."),
     ]
 
 
@@ -134,9 +150,14 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
     evidence = replace(evidence)  # the surveyor keeps its own
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
+    working = [finding for finding in evidence.behind if keeps_working(found, finding)]
     awaited = [
-        finding for finding in evidence.behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED
+        finding
+        for finding in evidence.behind
+        if not keeps_working(found, finding) and (not finding.is_cut_off or finding.presence == Presence.CONNECTED)
     ]
+    unverified = Group.of(evidence.unverified)
+    risks = reload_risks(state, unverified.named, timing.now)
     return Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
@@ -157,20 +178,28 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         blockers=Blockers.with_doubts(
             Group.of(evidence.blockers), state.acl, found.census.next_doubt(), evidence.unsure
         ),
-        away=HolderGroup.of(Group.of(evidence.away), state.acl),
-        unverified=HolderGroup.of(Group.of(evidence.unverified), state.acl),
+        away=HolderGroup.of_absent(Group.of(evidence.away), state.acl),
+        unverified=HolderGroup(
+            unverified.total,
+            unverified.vanished,
+            tuple(Straggler.of(each, risks.get(each), state.acl.host(each.host_id)) for each in unverified.named),
+        ),
         cut_off=HolderGroup.of(Group.of(evidence.cut_off), state.acl),
         verified=evidence.verified,
         gone=len(found.census.gone),
         awaited=len(awaited),
         awaited_away=sum(finding.is_skippable for finding in awaited),
         pending_until=end_of_grace((each, found.risks.get(each)) for each in found.failing),
+        states=StateCounts.of(evidence),
+        checked=HolderGroup.of(Group.of(sorted(evidence.checked, key=attrgetter("service", "holder"))), state.acl),
+        keep_working=HolderGroup.of(Group.of(working), state.acl),
     )
 
 
 async def dismiss(node: NodeView, call: Call) -> Reply:
     """Declare a holder gone for good, so that no change waits for it and no signal names it.
 
+    ``?name=`` takes its ID, its name, or a part that only this holder has: a service, an account or an address.
     This concerns only its processes that are not connected, and lasts until they call again. Its leaves stay valid. The
     answer lists the holders that this request has dismissed.
     """
@@ -180,7 +209,15 @@ async def dismiss(node: NodeView, call: Call) -> Reply:
     name = options.flags.get("name")
     if name == "" or (name is None) != options.flag("vanished"):
         raise InvalidQuery("Give either the name of a holder with ?name=, or ?vanished; nothing has changed")
-    request = DismissHolders(name, dry_run=options.flag("plan"))
+    request = DismissHolders(name and _name_for_id(await node.surveyor.current(), name), dry_run=options.flag("plan"))
     answer = await node.leader.execute(call.writer(node, request), request)
     await reached(node, answer.index)
     return json_reply(node, call, HolderGroup.of(answer.holders, node.log.state.acl))
+
+
+def _name_for_id(survey: Survey, given: str) -> str:
+    """Return the name of the holder with this short ID, because a leader of release 0.5.0 knows no such IDs."""
+    evidence = survey.evidence
+    listed = (*evidence.away, *evidence.findings, *evidence.unverified)
+    names = {each.host_id or each.holder for each in listed if short_id(each.holder, each.host_id) == given}
+    return names.pop() if len(names) == 1 else given

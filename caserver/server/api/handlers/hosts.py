@@ -146,6 +146,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         unverified=tuple(sorted(node.surveyor.unverified(host.id))),
         away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
         problems=problems,
+        runs_once=seen.presence is not Presence.CONNECTED and host.id in survey.evidence.single_run_hosts,
         confirmed=tuple(service for service in fine if in_effect[service]),
         written=tuple(service for service in fine if not in_effect[service]),
         settled_at={service: instant(at) if at else None for service, at in settled_at.items()} or None,
@@ -173,7 +174,13 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
     found = []
     counts = Counter[str]()
     for host in (host for host in acl.hosts.values() if host.expires_at is None):
-        facts = _facts(host, survey.presence_of(host, now), now, node.log.state)
+        facts = _facts(
+            host,
+            survey.presence_of(host, now),
+            now,
+            node.log.state,
+            runs_once=host.id in survey.evidence.single_run_hosts,
+        )
         counts.update(facts)
         if host.is_present and _matches(host, search):
             needs = host.id in failing, host.id in at_risk, "shared" in facts, "away" in facts
@@ -192,6 +199,7 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
         away=counts["away"],
         vanished=counts["vanished"],
         gone=counts["gone"],
+        run_once=counts["once"],
         unknown=counts["unknown"],
         failing=len(failing),
         matched=len(found),
@@ -199,11 +207,15 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
     )
 
 
-def _facts(host: Host, seen: LastSeen, now: int, state: CAState) -> set[str]:
+def _facts(host: Host, seen: LastSeen, now: int, state: CAState, *, runs_once: bool) -> set[str]:
     """Name the counts of the status that include a host."""
     if not host.is_present:
         return {"gone"}
     presence = seen.presence
+    if (
+        runs_once and presence is not Presence.CONNECTED and not is_shared(host)
+    ):  # nothing should call until its next run
+        return {"joined", "once"}
     restored_at = state.edits.latest.get("restore/", now) if state.edits else now
     is_missed = presence is Presence.UNKNOWN or (presence is Presence.AWAY and not host.is_ephemeral)
     facts = {

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.common.text.quoting import printable
+from caserver.common.holder_names import short_id, short_name
+from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, NotFound
-from caserver.remedies import Remedy, outside, run
+from caserver.remedies import outside
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.evidence import finding_of
@@ -19,7 +20,6 @@ from caserver.server.holders.reasons import Reason
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import DismissProcesses
-from caserver.server.state.views.hosts import find_host
 
 _SHOWN_MAX = 200  # characters of a name
 
@@ -68,31 +68,45 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
     """Return the processes of one holder that are not connected; none if they are gone already."""
     shown = printable(name[:_SHOWN_MAX])
     present = [*census.holdings, *census.nameless]
-    known = [*present, *census.gone]
-    holders = {holding.holder for holding in known if name in {holding.name, printable(holding.name)}}
-    if len(holders) > 1 and any(holder.host_id for holder in holders):  # each token of a signer shows its Secrets
-        raise Conflict(
-            f'several hosts are called "{shown}", so nothing has changed; give the ID that `caserver hosts` shows'
+    meant = _meant(state, [*present, *census.gone], name)
+    if not meant:
+        raise NotFound(f'no holder of a valid leaf is called "{shown}"').with_remedy(
+            outside("give an ID that `caserver holders` shows")
         )
-    if not holders:  # a host that a restore has lost is known only by its ID
-        host_id = find_host(state.acl, name).id if state.acl.hosts_named(name) else name.lower()
-        holders = {holding.holder for holding in known if host_id and holding.holder.host_id == host_id}
-    if not holders:
-        raise NotFound(f'no holder of a valid leaf is called "{shown}"').with_remedy(_whole_name(present, name))
-    found = [*out_of_contact(holding for holding in present if holding.holder in holders)]
-    if not found and holders.isdisjoint(holding.holder for holding in census.gone):
+    if (
+        len({(holding.holder.host_id or holding.name) for holding in meant}) > 1
+    ):  # each token of a signer shows its Secrets
+        choices = sorted({f"{short_id(holding.name, holding.host_id)} for {_title(holding)}" for holding in meant})
+        raise Conflict(f'"{shown}" fits several holders, so nothing has changed; give one ID: {first_few(choices)}')
+    chosen = set(map(id, meant))
+    found = [*out_of_contact(holding for holding in present if id(holding) in chosen)]
+    if not found and chosen.isdisjoint(map(id, census.gone)):
         raise Conflict(
             f'"{shown}" is connected, or is a pod, so nothing has changed. Stop it, and repeat the command after a minute'
         )
     return found
 
 
-def _whole_name(holdings: Iterable[Holding], part: str) -> Remedy:
-    """Offer the only absent holder whose name or service has this part. A part alone never dismisses a holder."""
-    names = {
-        printable(holding.name)
-        for holding, _ in out_of_contact(holdings)
-        if part in f"{holding.service} on {printable(holding.name)}"
-    }
-    remedy = outside("give a whole name that `caserver holders` shows")
-    return remedy.otherwise(run("holders dismiss", *names), "if you mean this one") if len(names) == 1 else remedy
+def _meant(state: CAState, holdings: Sequence[Holding], name: str) -> list[Holding]:
+    """Return the holders that a text names. A whole name wins over a part, so the host web is not the service web."""
+    host_ids = {name.lower(), *(host.id for host in state.acl.hosts_named(name))} - {""}
+
+    def is_whole_name(holding: Holding) -> bool:
+        return name in _spellings(holding.name) or holding.holder.host_id in host_ids
+
+    def is_printed(holding: Holding) -> bool:
+        return name == short_id(holding.name, holding.host_id) or name in _spellings(_title(holding))
+
+    def is_part(holding: Holding) -> bool:
+        holder = holding.holder
+        return name in {holding.service, holder.place, *_spellings(holder.account), *_spellings(holder.owner.text)}
+
+    return next(filter(None, ([*filter(fits, holdings)] for fits in (is_whole_name, is_printed, is_part))), [])
+
+
+def _spellings(name: str) -> set[str]:
+    return {name, printable(name), printable(short_name(name))}
+
+
+def _title(holding: Holding) -> str:
+    return f"{holding.service} on {holding.name}"

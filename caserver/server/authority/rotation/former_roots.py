@@ -35,6 +35,7 @@ from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT
 from caserver.server.holders.census import Census, Lag, TakeCensus
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.exemptions import stranded_by
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.holders.pods import OLD_ROOTS, PodReceipt, PodWait
 from caserver.server.holders.reasons import Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
@@ -472,8 +473,10 @@ def _unaffected(state: CAState, gone: Sequence[str]) -> Collection[str]:
 
 def _breaking(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
     """Name the services and holders that break, by the side that refuses the connection."""
-    behind = ending_with(state, census.behind, gone)
+    ending = ending_with(state, census.behind, gone)
+    behind = [(service, holder) for service, holder in ending if holder != UNKNOWN.text]
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
+    unknown.update(service for service, holder in ending if holder == UNKNOWN.text)
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
     by_lag = {lag: [each for each in behind if census.lag_of(*each) is lag] for lag in Lag}
     holders = {lag: [*map(" on ".join, found)] for lag, found in by_lag.items()}

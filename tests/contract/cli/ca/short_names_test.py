@@ -334,9 +334,9 @@ def test_services_has_one_line_for_each_service(server):
 
     assert server.run("services")[1].splitlines()[:4] == [
         "Service  Leaves  Root         Expires in  State",
-        "api      2       bb:bb:bb:bb  2d 0h       ok",
-        "db       2       bb:bb:bb:bb  2d 0h       old root on host db-1 (Silent) and 2 more",
-        "web      2       bb:bb:bb:bb  2d 0h       failing on host web-1 (WriteFailed)",
+        "api      2       bb:bb:bb:bb  2d 0h       current",
+        "db       2       bb:bb:bb:bb  2d 0h       offline on host db-1 and 2 more",
+        "web      2       bb:bb:bb:bb  2d 0h       failing on host web-1",
     ]
 
 
@@ -370,6 +370,7 @@ def test_distrust_says_that_the_stolen_root_must_be_withdrawn(server):
 
 def test_rotate_prints_its_warnings_once_before_the_result(server):
     rotation = {"FromRootID": OLD, "ToRootID": NEW, "Leaves": 2, "ReissueSeconds": 30, "OldRootRemovedAt": "2027-01-10"}
+    rotation["CrossSigned"] = True
     server.answers[f"{CA}/rotate"] = {"Rotation": rotation, "Effects": [], "Warnings": ["tell your partner"]}
 
     assert server.run("rotate", "-wait") == (
@@ -378,10 +379,8 @@ def test_rotate_prints_its_warnings_once_before_the_result(server):
 Root rotated: aa:aa:aa:aa -> bb:bb:bb:bb
 Running services get new leaves within 30 s.
 The old root stays trusted until 2027-01-10.
-
 Warning: tell your partner
-
-Holders of leaves: 2 confirmed.
+Holders: 2 current.
 Finished: all holders have the new root.
 """,
     )
@@ -406,10 +405,10 @@ def test_revoke_claims_only_what_holders_have_confirmed(server, changes, is_sure
     before, _, result = text.partition("Revoked: host web-1.")
 
     assert code == 0
-    assert before.startswith("Distrusted the root aa:aa:aa:aa, and erased its key.\n\n")
+    assert before.startswith("Distrusted the root aa:aa:aa:aa, and erased its key.\n")
     assert f"\nWarning: act now\nWarning: {OPEN_CONNECTIONS}\n" in before
     assert (result == " Services refuse the stolen leaves.\n", result.count("\n")) == (is_sure, 1)
-    assert ("restart such programs" in before, text.count("TLS sessions"), text.count("ticket keys")) == (
+    assert ("No check has seen" in before, text.count("TLS sessions"), text.count("ticket keys")) == (
         "Unchecked" in changes,
         1,
         1,

@@ -109,9 +109,7 @@ class SecretWorld(world.World):
 
         self.steal()
         self.told.clear()
-        command = watching(
-            send, partial(send, None), pause or self.wait, self.told.append, force=force, settle=None, printer=PLAIN
-        )
+        command = watching(send, partial(send, None), pause or self.wait, self.told.append, force=force, settle=None)
         result = command.finish({name.replace("_", "-"): value for name, value in flags.items()})
         self.told.append(plain(PLAIN.result(result, Retry(may_skip=True))))
         return result
