@@ -192,7 +192,8 @@ class Effects:
             restart_at=restart_at if obstacle == Obstacle.RESTART_DUE else None,
             serves_bundle=workload.bundle_endpoint is not None,
             is_pending=is_pending,
-            self_reload=workload.self_reload,
+            # With only ``exec_roots``, the program reads each leaf by itself, as etcd does.
+            self_reload=workload.self_reload or bool(workload.roots_command and not workload.command),
         )
 
     def _uses(

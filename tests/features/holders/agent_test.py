@@ -50,6 +50,11 @@ async def test_self_reload_is_reported_and_counts_as_no_check(rig, tmp_path):
     assert web == replace(db, service="web", expires_at=web.expires_at, self_reload=True)
 
 
+async def test_a_program_with_only_exec_roots_has_no_forgotten_reload(rig, tmp_path):
+    async with rig.running(web={"directory": str(tmp_path / "web"), "exec_roots": ["true"]}):
+        assert (await rig.reported("web", path=rig.ca.tags())).self_reload
+
+
 async def test_a_start_costs_one_report_and_a_restart_keeps_the_name(rig, tmp_path):
     rig.ca.clock = ManualClock()  # so the report waits for all services, however slow the machine is
     rig.ca.clock.set_wall(time.time() - rig.ca.clock.now().timestamp())
