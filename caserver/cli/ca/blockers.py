@@ -33,7 +33,7 @@ def unreached(report: RevocationStatus) -> list[str]:
     """Name the programs that a revocation breaks if they run, because nothing gives them the new root."""
     holders = [*without_reload(report), *unserved(report)]
     found = paragraphs(group_of(holders), advised=holders)
-    return [f"The revocation does not reach these programs. Afterwards they {_COST}:", *found] if found else []
+    return [f"The revocation may not reach these programs. They would then {_COST}:", *found] if found else []
 
 
 def way_past(blockers: Blockers, retry: Retry) -> list[str]:

@@ -13,7 +13,6 @@ from caserver.cli.ca.holder_texts import (
     BEHIND,
     HolderPrinter,
     after_progress,
-    left_out,
     unknown_holders,
 )
 from caserver.cli.ca.holder_wait import Wait
@@ -136,7 +135,9 @@ def _result(rotation: Rotation, retry: Retry, printer: HolderPrinter, told: Told
     behind = [holder for holder in progress.named if holder["IsBehind"] and not progress.is_complete]
     found = printer.listed(behind, progress.awaited, BEHIND, vanished=rotation.vanished, told=told)
     found += told.news(unknown_holders(rotation.answer["Unknown"], "the old root"))
-    found += left_out("These holders still lack the new root:", rotation.skipped, rotation.cut_off)
+    found += printer.left_behind(
+        "These holders still lack the new root:", rotation.skipped, rotation.cut_off, None, told
+    )
     if not progress.is_complete:
         found += told.news(
             [_FOLLOW.format(with_own_flags("caserver status -watch")), *skip_advice(rotation.away, retry)]

@@ -22,9 +22,10 @@ if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
 
 BEHIND = "Holder that is behind"
-_ROWS_MAX = 20  # in a result; more would push the progress off the screen
+ROWS_MAX = 20  # in a result; more would push the progress off the screen
 _COMMANDS_MAX = 10  # below one remedy
 _IDS_MAX = 3  # before one remedy
+_DOUBTFUL = frozenset({"PortClosed", "OtherProtocol", "Removed", "Replaced"})  # reasons
 _ORDER = {state.value: place for place, state in enumerate(HolderState)}
 _VANISHED = "Only if the vanished machines no longer run, run: "
 _ASK_PARTNERS = (
@@ -54,6 +55,17 @@ class HolderPrinter:
             group, advised=[each for each in others if not (told.has_remedy(each) or each.get("IsSkippable"))]
         )
 
+    def left_behind(
+        self,
+        title: str,
+        skipped: HolderGroup | None,
+        cut_off: HolderGroup | None,
+        unverified: HolderGroup | None,
+        told: Told,
+    ) -> list[str]:
+        """Return paragraphs with the holders for which a finished change has no proof, unless they merely lack a check."""
+        return left_out(title, skipped, cut_off, group_of(doubtful(unverified)), told=told)
+
     def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
         """Return a line that counts the holders; none if the server does not count them, or during a revocation."""
         text = holder_counts(report, skipped) if "Confirmed" in report and not dict(report).get("RootIDs") else ""
@@ -64,7 +76,9 @@ class HolderPrinter:
         report = rotation.answer
         lines = self.counts(report)
         if holders := without_reload(report):
-            lines.append(f"Nothing reloads these programs, so they may still use their old files: {titles(holders)}.")
+            lines.append(
+                f"Nothing shows that these programs reload, so they may still use their old files: {titles(holders)}."
+            )
         if report.get("UnablePartners"):
             lines.append(_ASK_PARTNERS)
         if (working := report.get("KeepWorking", NOBODY))["Total"]:
@@ -92,6 +106,12 @@ def without_reload(report: Holders | RevocationStatus) -> list[Straggler]:
     return [holder for holder in report.get("Unverified", NOBODY)["Named"] if holder.get("LacksReload")]
 
 
+def doubtful(unverified: HolderGroup | None) -> list[Straggler]:
+    """Return the unverified holders that need an action. The others merely lack a check."""
+    named = (unverified or NOBODY)["Named"]
+    return [holder for holder in named if holder.get("LacksReload") or holder["Reason"] in _DOUBTFUL]
+
+
 def unknown_holders(reason: str, roots: str) -> list[str]:
     """Return a paragraph that says why further holders may need ``roots``; none without a reason."""
     return [f"It is unknown who else needs {roots}: {reason}."] if reason else []
@@ -116,7 +136,7 @@ def group_of(holders: Sequence[Straggler]) -> HolderGroup:
 def left_out(title: str, *groups: HolderGroup | None, told: Told | None = None) -> list[str]:
     """Return paragraphs with the holders that a finished change has left behind. Skipped ones need no remedy."""
     group = merged(*groups)
-    shown = group["Named"][:_ROWS_MAX]
+    shown = group["Named"][:ROWS_MAX]
     found = paragraphs({**group, "Named": shown}, advised=[each for each in shown if not each.get("IsSkippable")])
     found = [title, found[0], *(told or Told()).news(found[1:])] if found else []
     return found + (

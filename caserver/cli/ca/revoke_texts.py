@@ -14,7 +14,7 @@ from caserver.cli.ca.holder_texts import (
     NOBODY,
     HolderPrinter,
     after_progress,
-    group_of,
+    doubtful,
     left_out,
     unknown_holders,
     without_reload,
@@ -31,7 +31,6 @@ from caserver.common.notes import OPEN_CONNECTIONS, Note
 from caserver.health.holders import titles
 
 if TYPE_CHECKING:
-    from caserver.common.answers.holders import Straggler
     from caserver.common.answers.revocation import RevocationStatus
 
 _REPEATED = (
@@ -42,7 +41,6 @@ _CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
 )
-_DOUBTFUL = frozenset({"PortClosed", "OtherProtocol", "Removed", "Replaced"})  # reasons that need more than a mention
 
 
 class RevocationPrinter:
@@ -115,8 +113,8 @@ class RevocationPrinter:
         found = self._holders(report, "Holder that is cut off")
         if _has_cut_off(report):
             found.append(_CUT_OFF)
-        others = report.get("Skipped"), report.get("CutOff"), group_of(_doubtful(report))
-        return found + left_out("These holders may still trust the old root:", *others, told=told)
+        others = report.get("Skipped"), report.get("CutOff"), report.get("Unverified")
+        return found + self.holders.left_behind("These holders may still trust the old root:", *others, told)
 
     def _headline(self, report: RevocationStatus) -> str:
         if report["RootIDs"] and is_withdrawn(report):
@@ -183,22 +181,18 @@ def _limits(report: RevocationStatus) -> list[str]:
         found.append("But the skipped holders may accept the stolen leaves until they return.")
     if holders := without_reload(report):
         start = "Nothing" if found else "But nothing"
-        found.append(f"{start} reloads these programs, so they may still accept the stolen leaves: {titles(holders)}.")
+        found.append(
+            f"{start} shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}."
+        )
     when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
     return found or [f"Services refuse the stolen leaves{when}."]
 
 
-def _doubtful(report: RevocationStatus) -> list[Straggler]:
-    """Return the unverified holders that need an action. The others merely lack a check."""
-    named = report.get("Unverified", NOBODY)["Named"]
-    return [holder for holder in named if holder.get("LacksReload") or holder["Reason"] in _DOUBTFUL]
-
-
 def _unchecked(report: RevocationStatus) -> list[str]:
     """Return a line with the other unverified holders; none if there is none."""
-    doubtful = _doubtful(report)
-    others = [holder for holder in report.get("Unverified", NOBODY)["Named"] if holder not in doubtful]
-    if not (total := _unverified(report) - len(doubtful)):
+    listed = doubtful(report.get("Unverified"))
+    others = [holder for holder in report.get("Unverified", NOBODY)["Named"] if holder not in listed]
+    if not (total := _unverified(report) - len(listed)):
         return []
     return [
         f"No check has seen that the old root is gone in {titles(others, total) if others else counted(total, 'holder')}."

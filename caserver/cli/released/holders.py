@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holder_texts import HolderPrinter, remedies, vanished_advice
+from caserver.cli.ca.holder_texts import ROWS_MAX, HolderPrinter, remedies, vanished_advice
 from caserver.cli.ca.told import Told
 from caserver.cli.printers.output import table
 from caserver.health.holders import vanished_text
 
 if TYPE_CHECKING:
-    from caserver.common.answers.holders import Holders, Straggler
+    from caserver.common.answers.holders import HolderGroup, Holders, Straggler
     from caserver.common.answers.revocation import RevocationStatus
 
 
@@ -19,31 +19,36 @@ if TYPE_CHECKING:
 
 
 class FrozenHolderPrinter(HolderPrinter):
-    """Describes holders as release 0.4.0 did."""
+    """Describes holders as releases 0.4.0 and 0.5.0 did."""
 
     def listed(
         self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0, told: Told | None = None
     ) -> list[str]:
         """Scripts may read the rows of a blocked command, so they are printed even if they were ``told``."""
-        named = sorted(
-            (each for each in holders if not each.get("IsVanished")), key=lambda each: not each.get("IsFailing")
-        )
-        vanished = max(vanished, len(holders) - len(named))
-        if not (named or vanished):
-            return []
-        rows = [["Service", title, "Reason", "Last contact"]]
-        rows += [
-            [each["Service"], each["Holder"], each.get("Reason", ""), each.get("LastContact") or "unknown"]
-            for each in named
-        ]
-        rows += [["-", vanished_text(vanished), "Vanished", "away"]] if vanished else []
-        has_reasons = any(row[2] for row in rows[1:])
-        text = table([row if has_reasons else row[:2] for row in rows]).rstrip()
-        if (more := total - vanished - len(named)) > 0:
-            text += f"\nand {more} more"
-        news = [each for each in named if each.get("Reason") and not (told and told.has_remedy(each))]
-        advice = [*remedies(news, label=_reason_and_problem), *vanished_advice(vanished)]
-        return [text, "\n".join(advice)] if advice else [text]
+        named = [holder for holder in holders if not holder.get("IsVanished")]
+        group: HolderGroup = {"Named": named, "Total": total, "Vanished": max(vanished, len(holders) - len(named))}
+        return _paragraphs(group, title, "Last contact", told or Told())
+
+    def left_behind(
+        self,
+        title: str,
+        skipped: HolderGroup | None,
+        cut_off: HolderGroup | None,
+        unverified: HolderGroup | None,
+        told: Told,
+    ) -> list[str]:
+        del title
+        found = list[str]()
+        for kind, group in (
+            ("was skipped", skipped),
+            ("was cut off earlier", cut_off),
+            ("is not verified", unverified),
+        ):
+            if group:
+                found += _paragraphs(
+                    {**group, "Named": group["Named"][:ROWS_MAX]}, f"Holder that {kind}", "Presence", told
+                )
+        return found
 
     def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
         if "Confirmed" not in report:
@@ -53,6 +58,35 @@ class FrozenHolderPrinter(HolderPrinter):
 
     def _nobody_behind(self, report: Holders) -> str:
         return "No holder is behind."
+
+
+def _paragraphs(group: HolderGroup, title: str, last_column: str, told: Told) -> list[str]:
+    named = sorted(group["Named"], key=lambda holder: not holder.get("IsFailing"))
+    if not (named or group["Vanished"]):
+        return []
+    rows = [["Service", title, "Reason", last_column]]
+    rows += ([each["Service"], each["Holder"], each.get("Reason", ""), _CELLS[last_column](each)] for each in named)
+    rows += [["-", vanished_text(group["Vanished"]), "Vanished", "away"]] if group["Vanished"] else []
+    has_reasons = any(row[2] for row in rows[1:])
+    text = table([row if has_reasons else row[:2] for row in rows]).rstrip()
+    if (more := group["Total"] - group["Vanished"] - len(named)) > 0:
+        text += f"\nand {more} more"
+    news = [holder for holder in named if holder.get("Reason") and not told.has_remedy(holder)]
+    advice = [*remedies(news, label=_reason_and_problem), *vanished_advice(group["Vanished"])]
+    return [text, "\n".join(advice)] if advice else [text]
+
+
+def _last_contact(holder: Straggler) -> str:
+    return holder.get("LastContact") or "unknown"
+
+
+def _presence(holder: Straggler) -> str:
+    text = f"away since {holder['AwaySince']}" if holder.get("AwaySince") else holder.get("Presence") or "-"
+    failure = holder.get("LastFailure")
+    return text + (f", after {failure}" if failure and failure != holder["Reason"] else "")
+
+
+_CELLS = {"Last contact": _last_contact, "Presence": _presence}
 
 
 def _reason_and_problem(holders: Sequence[Straggler]) -> str:

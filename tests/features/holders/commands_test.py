@@ -134,7 +134,7 @@ async def test_a_rotation_waits_for_holders_that_are_away_unless_they_are_skippe
     result = fleet.told[-1]
     assert is_done(report, skips_away=skips_away) == (title != "is behind")
     assert (
-        ("is behind" if title == "is behind" else "still lack") in result,
+        f"Holder that {title}" in result,
         result.count(" host off-1"),
         result.count(VANISHED),
     ) == (True, 1, 1)

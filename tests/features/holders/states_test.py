@@ -123,7 +123,9 @@ async def test_a_forgotten_reload_stands_out_before_and_after_a_revocation(place
     text = await place.run("caserver revoke -service=api")
 
     assert [*rows(plan)] == [*rows(text.partition("Removed the root")[0])] == ["host edge"]
-    assert re.fullmatch(r"Revoked: service api\. But nothing reloads .*: nginx on host edge\.", text.splitlines()[-1])
+    assert re.fullmatch(
+        r"Revoked: service api\. But nothing shows that .*: nginx on host edge\.", text.splitlines()[-1]
+    )
     assert "No check has seen that the old root is gone in client on host laptop." in text
     assert [result.partition(":")[0] for _, result in await findings(place)] == ["nginx on host edge"]
 
