@@ -179,7 +179,7 @@ def test_each_version_of_a_secret_works_through_a_rotation_and_a_revocation(site
 
         result = site.cli("revoke", "-service=batch", "-settle=1s")
 
-        assert "not verified" in result
+        assert "No check has seen that the old root is gone" in result
         assert connects(site.files(WEB), site.files(BATCH))
         assert not connects(site.files(WEB), stolen)
         history = [*map(files_of, (created, *versions(site, WEB, created)))]

@@ -116,7 +116,7 @@ def test_five_machines_join_without_a_secret_and_a_revoked_one_stays_out_while_t
         leaving = honest.pop()
         del calls[leaving.name]
         assert leaving.agent.stop() == 0
-        assert states()[leaving.name] == "left"
+        assert states()[leaving.name] == "offline"
         with Callers(calls, pause=0.05) as traffic:
             site.servers.kill(lost := site.servers.leader())
             site.servers.start(lost)

@@ -104,7 +104,7 @@ def test_the_head_shows_the_verdict_of_the_servers(cluster: Cluster, browser: Br
         title = page.get_by_role("heading", level=1)
 
         def agrees() -> bool | None:
-            """Ask anew each time: a further warning appears when the holders of the fetched leaves count as away."""
+            """Ask anew each time: the verdict may change while the page loads."""
             report = node.get(CHECKS, token=MANAGEMENT).json()
             shown = title.inner_text(), page.locator("[data-code]").count()
             return shown == (report["Headline"].rstrip("."), len(report["Findings"])) or None
@@ -329,7 +329,7 @@ def test_hosts_are_shown_and_their_labels_stay_text(cluster: Cluster, browser: B
     with opened(browser, node) as page:
         hosts = page.get_by_role("region", name="Hosts")
         expect(hosts.get_by_role("rowheader")).to_have_text("web-1127.0.0.1, release 9.9, calls itself <b>ca1</b>")
-        lapsed = ["web no report", re.compile("^(away|unknown)")]
+        lapsed = ["web no report", re.compile("^offline")]
         expect(hosts.get_by_role("cell")).to_have_text(lapsed)  # its login counts as a contact
         hosts.get_by_role("searchbox").fill("db")
         expect(hosts).to_contain_text("No host matches")
@@ -470,7 +470,13 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
     def with_absent_holders(route: Route) -> None:
         """Real holders would be away only after 40 seconds."""
         found = route.fetch().json()
-        away = {"Service": "db", "Presence": "away", "Problem": "it is away", "Remedy": "start its agent"}
+        away = {
+            "Service": "db",
+            "ID": "0a1b2c3d",
+            "State": "offline",
+            "Problem": "it is away",
+            "Remedy": "start its agent",
+        }
         named = [*found["Blockers"]["Named"], away | {"Holder": "host a"}, away | {"Holder": "host b"}]
         route.fulfill(json=found | {"Blockers": {"Total": 153, "Vanished": 150, "Skippable": 152, "Named": named}})
 

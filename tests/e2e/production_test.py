@@ -293,17 +293,17 @@ def test_a_machine_joins_by_its_cloud_identity_and_leaves_only_at_its_shutdown(r
     machine.run(f"chmod +x /usr/local/bin/aws; env -i PATH=$PATH {' '.join(command.split())}")
 
     def state() -> str:
-        return re.search(r"aws-i-\S+ +\S+ +shop +(\S+)", admin.run("caserver hosts -all"))[1]
+        return re.search(r"aws-i-\S+ +\S+ +shop +(.+)", admin.run("caserver hosts -all"))[1]
 
     reader.follow(f"{guide}#check")
     assert reader.attempt("db", reader.peers[0])[0] == 0  # as the service shop, at nginx
     machine.run("systemctl stop caserver-workload")
-    assert state() != "left"
+    assert "ends by itself" not in state()
     machine.run("systemctl start caserver-workload")
     machine.shut_down()
-    wait_for("the departure", lambda: state() == "left" or None)
+    wait_for("the departure", lambda: "ends by itself" in state() or None)
     machine.boot()
-    wait_for("the return", lambda: state() == "ok" or None)
+    wait_for("the return", lambda: state().startswith("current") or None)
     all_compared("guides/machines.md")
 
 

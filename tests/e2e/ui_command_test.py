@@ -263,7 +263,7 @@ def test_partners_jwts_and_hosts_through_a_rotation_and_a_revocation(site, brows
         )
         admin("jwt-issuer", "enable")
         hosts, partners = (page.get_by_role("region", name=each) for each in ("Hosts", "Partners"))
-        expect(hosts.get_by_role("cell")).to_have_text(["web files written", "connected"])
+        expect(hosts.get_by_role("cell")).to_have_text(["web current, not checked", "current"])
         expect(partners.get_by_role("row", name="eu.example.org")).to_contain_text("We trust 1 root")
         expect(partners.get_by_role("row", name="old.example.org")).to_contain_text("cannot confirm our roots")
         expect(page.get_by_role("region", name="JWT-SVIDs")).to_contain_text("signs new JWT-SVIDs")

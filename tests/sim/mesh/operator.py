@@ -19,7 +19,7 @@ from caserver.server.state.views.hosts import host_title
 from tests.sim.mesh.clocks import MachineClock
 from tests.sim.mesh.cluster import MANAGEMENT, NAMES
 from tests.sim.mesh.network import Uplink
-from tests.sim.mesh.revocations import Result
+from tests.sim.mesh.revocations import Result, unknown_readers
 from tests.sim.mesh.threads import block
 from tests.sim.mesh.unknown_holders import Unknown, unknown_under
 
@@ -127,7 +127,7 @@ class Operator:
             self._world.counts["revoke finishes at once after the repair"] += self._world.revocations.pending is None
 
     def finish_revocation(self) -> None:
-        """Run the same command in the recovered mesh. Use ``-force`` only for what ``excuse`` names."""
+        """Run the same command in the recovered mesh. Use ``-skip-away`` or ``-force`` only for what ``excuse`` names."""
         world, stolen = self._world, self._world.revocations.pending
         try:
             world.programs.renew()
@@ -139,6 +139,9 @@ class Operator:
             world.revocations.pending = None
             return
         world.revocations.check_finished(result)
+        if world.revocations.pending is not None and unknown_readers(result) and not result["Unknown"]:
+            result = self._revoke({"skip-away": "true"}, force=False)
+            world.check("finishes", result["RootIDs"] and "-skip-away does not get past the unknown readers")
         if world.revocations.pending is not None:
             world.witness.is_abrupt = True
             self._revoke({}, force=True)
@@ -170,13 +173,14 @@ class Operator:
         return sorted({each["Holder"] for each in listed if any(account in each["Holder"] for account in lost)})
 
     def excuse(self, result: Result) -> str:
-        """Return why a revocation may need ``-force`` without a fault; empty if it must not."""
+        """Return why a revocation may need a flag without a fault; empty if it must not."""
         if result["Unknown"] and self._world.cluster.machine.state.level < HOLDERS_LEVEL:
             return "holders are unknown below level 4"
         if not self._world.revocations.leader_finishes and (lost := self._lost_and_gone(result)):
             is_all = not result["Unknown"] and {each["Holder"] for each in result["Behind"]} == {*lost}
             return "a holder that a restore has lost cannot be dismissed below level 5" if is_all else ""
-        if result["Behind"] or not result["Unknown"]:
+        readers = unknown_readers(result)
+        if len(result["Behind"]) > len(readers) or not (result["Unknown"] or readers):
             return ""
         return "; ".join(self._causes(result["RootIDs"]))
 

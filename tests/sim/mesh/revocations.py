@@ -24,6 +24,7 @@ from caserver.cli.frame.flags import CommandFailed
 from caserver.client.client import ClientError, new_idempotency_key
 from caserver.common.holder_times import SETTLE
 from caserver.health.holders import FINISHING_LEVEL
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.state.machine.expiry import unexpired
 from caserver.server.state.machine.revocation import is_unfinished, job_of
 from caserver.server.state.stored.commands import EndRevocation, PruneRoots
@@ -215,10 +216,12 @@ class Revocations:
         if not self._can_judge():
             return
         if is_unfinished:
-            self._check_listed(listed, has_unknown=bool(result["Unknown"]))
+            self._check_listed(listed, has_unknown=bool(result["Unknown"] or unknown_readers(result)))
         else:
             passed = [program for program in listed if force or _is_skipped(result, program)]
             passed += [program for program in self._programs if self._was_cut_off(result, program)]
+            unknown = {each["Service"] for each in unknown_readers(result)}
+            passed += [each for each in self._programs if each.name in unknown and self._is_unrecorded(each)]
             self._check_effect([program for program in self._holders() if program not in passed])
 
     def _was_cut_off(self, result: Result, program: Service) -> bool:
@@ -295,11 +298,15 @@ class Revocations:
         (active,) = from_pem(world.cluster.machine.state.active_root.pem)
         for each in self._holders():
             is_hidden = each.way and active not in each.loaded.roots and each not in listed
-            is_unknown = has_unknown and not world.presence.can_call(each.host)
-            if is_hidden and is_unknown and world.cluster.losses.has_unrecorded(each.name, each.loaded.chain[0].begins):
+            if is_hidden and has_unknown and self._is_unrecorded(each):
                 world.event("exempt: a silent holder without a record is among the unknown ones")
             else:
                 world.check("listed", is_hidden and f"{each} lacks the new root, and revoke does not list it")
+
+    def _is_unrecorded(self, program: Service) -> bool:
+        """Whether its agent is silent, and no server can know who has its leaf."""
+        world, begins = self._world, program.loaded.chain[0].begins
+        return not world.presence.can_call(program.host) and world.cluster.losses.has_unrecorded(program.name, begins)
 
     def look(self) -> None:
         """Let the programs call each other."""
@@ -337,6 +344,11 @@ class Revocations:
 def _behind(result: Result) -> str:
     found = [f"{each['Service']} on {each['Holder']} ({each['Reason']})" for each in result["Behind"]]
     return f"{found}; unknown: {result['Unknown'] or 'none'}"
+
+
+def unknown_readers(result: Result) -> list[Mapping[str, Any]]:
+    """Return the entries that stand for the holders of unrecorded leaves."""
+    return [each for each in result["Behind"] if each["Holder"] == UNKNOWN.text]
 
 
 def _is_skipped(result: Result, program: Service) -> bool:

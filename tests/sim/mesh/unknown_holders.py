@@ -11,6 +11,7 @@ from itertools import zip_longest
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import CAState, HeldBatch, LeafBatch
 
@@ -47,6 +48,9 @@ def unknown_under(census: Census, root_ids: Collection[str]) -> Iterator[Unknown
         for service, batches in doubts.unknown.items():
             for root_id in filter(batches.__contains__, root_ids):
                 yield Unknown(Leaf.of(service, batches[root_id]), doubts.clones.get((service, root_id), ""))
+    for service, leaves in census.behind.items():
+        if (batch := leaves.get(UNKNOWN.text)) and batch.root_id in root_ids:
+            yield Unknown(Leaf.of(service, batch))
     for holding in census.nameless:  # a shared key may hide them above
         if holding.leaf.root_id in root_ids:
             yield Unknown(Leaf.of(holding.service, holding.leaf.batch))

@@ -20,6 +20,8 @@ SHOWN_WITHIN = 60  # seconds until `hosts` shows a change of presence
 UNNAMED_MAX = 30  # seconds from the repair to the end in which the revocation names no wait
 REPAIRED_AFTER = 120  # seconds in the long form, so that the agents' pauses between two attempts have grown
 THIEF_PAUSES = 5  # pauses of an honest client between two attempts of the thief at all programs
+BLOCKERS = "the revocation waits for"
+STATES = {"connected": "(current|updating)", "away": "offline", "gone": "offline"}
 HOLDERS = "/v1/connect/ca/holders"
 
 Holder = tuple[str, str]  # service, and the name of the host or "token"
@@ -101,16 +103,16 @@ class Untidy:
 
         self._trial.wait("the presence of all holders, and the failures", is_settled)
         printed = self._trial.type(f"{self._revoke} -dry-run")
-        rows, vanished = _table(printed, "blocks")
-        assert dict(rows[: len(FAILING)]) == FAILING, printed
-        assert sorted(rows[len(FAILING) :]) == [(holder, "Away") for holder in sorted(self._away)], printed
+        rows, vanished = _table(printed, BLOCKERS)
+        assert dict(rows[: len(FAILING)]) == dict.fromkeys(FAILING, "failing"), printed
+        assert sorted(rows[len(FAILING) :]) == [(holder, "offline") for holder in sorted(self._away)], printed
         assert vanished == self._vanished, printed
         assert f"  {self._revoke} -skip-away\n" in printed, printed
         assert "It is unknown" not in printed, printed
 
         printed = self._trial.type(f"{self._revoke} -skip-away -dry-run")
         _require_only_failing(printed)
-        self._require_skipped(printed, "is skipped")
+        self._require_skipped(printed, "It goes on without these holders")
 
     def _begin_and_kill(self) -> None:
         """Kill the command after its first lines, and then the leader, which stays down."""
@@ -159,9 +161,14 @@ class Untidy:
     def _check_result(self) -> None:
         printed = self._trial.type("caserver revoke -continue")
         assert f"Revoked: host {self._thief.name}. But the skipped holders" in printed, printed
-        assert f"{len(self._away) + self._vanished} skipped{'' if self._is_short else ', 1 gone'}." in printed, printed
-        self._require_skipped(printed, "was skipped")
-        assert dict(_table(printed, "is not verified")[0]) == self._unverified, printed
+        assert f"{len(self._away) + self._vanished} offline" in printed, printed
+        assert ("1 dismissed or shut down" in printed) != self._is_short, printed
+        unchecked = {holder for holder, reason in self._unverified.items() if reason == "Delivered"}
+        self._require_skipped(printed, "may still trust the old root", self._unverified.keys() - unchecked)
+        assert all(
+            f"{service} on host {host}" in printed.partition("No check has seen")[2] for service, host in unchecked
+        ), printed
+        assert dict(_named(self._us.read(REVOCATION)["Unverified"])) == self._unverified
 
     def _check_return(self) -> None:
         fleet = self._fleet
@@ -176,9 +183,11 @@ class Untidy:
         self._trial.say(f"the hosts that were off have caught up within {time.monotonic() - began:.0f} s")
         self._await_presence(booted_at, off="connected", crashed="connected", scrapped="away")
 
-    def _require_skipped(self, printed: str, title: str) -> None:
+    def _require_skipped(self, printed: str, title: str, others: Iterable[Holder] = ()) -> None:
         rows, vanished = _table(printed, title)
-        assert (sorted(holder for holder, _ in rows), vanished) == (sorted(self._away), self._vanished), printed
+        assert (sorted(holder for holder, _ in rows), vanished) == (sorted({*self._away, *others}), self._vanished), (
+            printed
+        )
 
     def _serve(self, hosts: Iterable[Host]) -> None:
         """Let honest clients and the thieves call further hosts, as soon as these have answered once."""
@@ -198,14 +207,17 @@ class Untidy:
         self._trial.wait(f"the presence {expected}", has_changed, poll=1.0)
         printed = self._trial.type("caserver hosts")
         seconds = time.monotonic() - changed_at
-        assert all(re.search(rf"(?m)^{name} .*  {word}\b", printed) for name, word in expected.items()), printed
+        assert all(re.search(rf"(?m)^{name} .*  {STATES[word]}\b", printed) for name, word in expected.items()), printed
         assert seconds <= SHOWN_WITHIN, f"`hosts` has shown {expected} only after {seconds:.0f} s"
         self._trial.say(f"`hosts` shows the presence within {seconds:.0f} s")
 
 
 def _require_only_failing(printed: str, may_fail: Iterable[Holder] = ()) -> None:
-    rows, vanished = _table(printed, "blocks")
-    assert ({holder: why for holder, why in rows if holder not in may_fail}, vanished) == (FAILING, 0), printed
+    rows, vanished = _table(printed, BLOCKERS)
+    assert (sorted(row for row in rows if row[0] not in may_fail), vanished) == (
+        [(each, "failing") for each in sorted(FAILING)],
+        0,
+    ), printed
 
 
 def _holder(service: str, title: str) -> Holder:
@@ -222,9 +234,9 @@ def _named(group: Mapping[str, Any]) -> Rows:
 
 
 def _table(printed: str, title: str) -> tuple[Rows, int]:
-    """Return the rows of the table "Holder that TITLE", and the number in its line for vanished machines."""
-    found = re.search(rf"(?m)^Service +Holder that {title} .*\n((?:.+\n)+)", printed)
+    """Return holder and state of the rows below a title, and the number in their line for vanished machines."""
+    found = re.search(rf"(?m){title}:\n\nID +Service +Holder .*\n((?:.+\n)+)", printed)
     assert found, printed
-    cells = [re.split("  +", line)[:3] for line in found[1].splitlines()]
-    rows = [(_holder(service, holder), reason) for service, holder, reason in cells if reason != "Vanished"]
-    return rows, next((int(holder.split()[0]) for _, holder, reason in cells if reason == "Vanished"), 0)
+    cells = [re.split("  +", line)[1:4] for line in found[1].splitlines() if "vanished machine" not in line]
+    vanished = re.search(r"(\d+) holders? on (?:a )?vanished machine", found[1])
+    return [(_holder(service, holder), state) for service, holder, state in cells], int(vanished[1]) if vanished else 0
