@@ -9,7 +9,7 @@ Nothing here decides trust.
 * ``problems``: the values of a problem, and the kinds of things that expire.
 * ``join_string``: the format of join strings and machine strings. ``key_types``: the types and curves of keys.
   ``joining_again``: the remedies for a host that needs a new key.
-* ``holder_names``: the short ID and name of a holder.
+* ``holder_names``: the short name of a holder.
   ``holder_times``: how long programs get to load new files. ``host_times``: when a host counts as silent.
   ``pod_times``: the lifetimes and renewal of a pod's leaf.
 * ``files``: writes atomically, and sets foreign files aside. ``file_marks``: marks our own.

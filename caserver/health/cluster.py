@@ -291,7 +291,8 @@ def _end_shared_key(host: HostAnswer) -> Remedy:
 def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterator[Check]:
     total = status["Joined"]
     if away := status.get("Away"):
-        hosts = [host for host in status["Hosts"] if host.get("Presence") == "away" and not host.get("Ephemeral")]
+        absent = (host for host in status["Hosts"] if host.get("Presence") == "away")
+        hosts = [host for host in absent if not (host.get("Ephemeral") or host.get("RunsOnce"))]
         text = f"{away} of {total} {'is' if away == 1 else 'are'} offline{_host_names(hosts, away)}"
         yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 from caserver.common.holder_names import short_name
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
-from caserver.health.holder_states import HolderState, state_of
+from caserver.health.holder_states import state_of
 from caserver.pki.checks import Check
 from caserver.remedies import Remedy, outside, received, run, wait
 
@@ -113,8 +113,8 @@ def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
         return []
     text = f"offline, and without the present roots: {titles(holders)}"
     remedy = outside(
-        "if such a program still runs, start its agent, or fetch its leaf and the roots again; otherwise do nothing, "
-        "and this warning ends when its leaf expires"
+        "if such a program still runs, start its agent, or fetch its leaf and the roots again; otherwise nothing is needed. "
+        "This warning names a holder until it calls with the same token, until its leaf expires, or until you dismiss it"
     )
     return [finding("HolderBehind", "holders", text, remedy)]
 
@@ -182,30 +182,26 @@ def _check_unverified(found: Holders) -> list[Check]:
 
 
 def holder_counts(found: Holders | RevocationStatus, skipped: int = 0) -> str:
-    """Count the holders by their states. A revocation, or an older server, counts only those that are not behind."""
+    """Count the holders by their states. A revocation knows only who has followed it, and an older server who is not behind."""
     holders = cast("Holders", found)
-    states = holders.get("States")
-    counts = {
-        HolderState.CURRENT: found["Confirmed"] + found["Written"] + found["Unable"],
-        HolderState.OFFLINE: skipped,
-    }
-    if states:
-        counts = dict(
-            zip(HolderState, (states["Failing"], states["Offline"], states["Updating"], states["Current"]), strict=True)
-        )
-    parts = {state: f"{counts[state]} {state}" for state in reversed(HolderState) if counts.get(state)}
-    if HolderState.CURRENT in parts and "Verified" in found:
-        checked = min(holders["Checked"]["Total"] if states else found["Verified"], counts[HolderState.CURRENT])
-        parts[HolderState.CURRENT] += f" ({checked or 'none'} checked)"
-    gone = [f"{found['Gone']} dismissed or shut down"] if found.get("Gone") else []
-    return ", ".join([*parts.values(), *gone]) + partners_among_unable(found)
+    if states := holders.get("States"):
+        current = f"current ({holders['Checked']['Total'] or 'none'} checked)"
+        counts = {current: states["Current"], "updating": states["Updating"]}
+        counts |= {"offline": states["Offline"], "failing": states["Failing"]}
+    elif "RootIDs" in found and "Verified" in found:
+        counts = {"checked": found["Verified"], "skipped": skipped}
+    else:
+        counts = {"current": found["Confirmed"] + found["Written"] + found["Unable"]}
+    counts["dismissed or shut down"] = found.get("Gone", 0)
+    parts = ", ".join(f"{count} {words}" for words, count in counts.items() if count)
+    return "; ".join(filter(None, [parts, partners_among_unable(found)]))
 
 
 def partners_among_unable(found: Holders | RevocationStatus) -> str:
     """Name the partners that cannot report, because no list of hosts or services has them."""
     if not (partners := [f"partner {each}" for each in found.get("UnablePartners", ())[:_PARTNERS_NAMED]]):
         return ""
-    return f"; no report comes from {', '.join(partners)}"
+    return f"no report comes from {', '.join(partners)}"
 
 
 def is_anyone_behind(found: Holders) -> bool:

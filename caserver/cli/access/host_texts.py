@@ -132,6 +132,8 @@ def _causes(host: HostAnswer, now: datetime | None) -> Iterator[tuple[str, str]]
         yield HolderState.FAILING, "several machines use its key"
     if host.get("LacksLeaf"):
         yield HolderState.UPDATING, "it has no leaf yet"
+    if services := host.get("WithoutReload"):
+        yield HolderState.CURRENT, f"{', '.join(services)}: nothing shows that its program loads new files"
 
 
 def _absence(host: HostAnswer, now: datetime | None) -> str:
@@ -188,8 +190,8 @@ def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bo
 def _counts(unlisted: Counter[str]) -> Iterator[str]:
     if vanished := unlisted["away"]:
         dismissal = with_own_flags("caserver holders dismiss -vanished")
-        yield f"Vanished: {counted(vanished, 'ephemeral machine')}. If none still runs: {dismissal}"
+        yield f"Offline without a shutdown: {counted(vanished, 'ephemeral machine')}. If none still runs: {dismissal}"
     if gone := unlisted["gone"]:
-        yield f"Gone: {counted(gone, 'machine')}, shut down or dismissed."
+        yield f"Offline after a shutdown or a dismissal: {counted(gone, 'machine')}."
     if unlisted:
         yield f"Such hosts end with their leaves. To list them, as after a theft, run: {with_own_flags('caserver hosts -all')}"

@@ -116,7 +116,7 @@ COMMANDS = (
         example="caserver holders dismiss web-1",
         arguments=Kind.TEXT,
         flags=api_flags(
-            Flag("vanished", "Dismiss all ephemeral machines that are away.", takes=Takes.NOTHING), DRY_RUN, _FORMAT
+            Flag("vanished", "Dismiss all ephemeral machines that are offline.", takes=Takes.NOTHING), DRY_RUN, _FORMAT
         ),
         subject=Subject("NAME", "the ID or the name of a holder, as `caserver holders` shows it", is_optional=True),
         run=_dismiss,

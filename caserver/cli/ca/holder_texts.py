@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from caserver.cli.ca.holders import Rotation, name_of, shared_remedy
 from caserver.cli.ca.told import Told
@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     from caserver.common.answers.holders import HolderGroup, Holders, Straggler
     from caserver.common.answers.revocation import RevocationStatus
 
-BEHIND = "Holder that is behind"
+BEHIND, CUT_OFF = "Holder that is behind", "Holder that is cut off"  # as in the tables of the released spellings
+_TITLES = {BEHIND: "These holders are behind:", CUT_OFF: "These holders are cut off:"}
 ROWS_MAX = 20  # in a result; more would push the progress off the screen
 _COMMANDS_MAX = 10  # below one remedy
 _IDS_MAX = 3  # before one remedy
@@ -43,17 +44,16 @@ class HolderPrinter:
     ) -> list[str]:
         """Return paragraphs with a table of holders, and their remedies. Leave out what was ``told``.
 
-        The ``vanished`` ones of ``total`` share one line. Only the table of a released spelling has the ``title``.
+        The ``vanished`` ones of ``total`` share one line. ``title`` is ``BEHIND`` or ``CUT_OFF``.
         """
-        del title
         if told and told.has_exactly(holders, total):
             return []
         others = [holder for holder in holders if not holder.get("IsVanished")]
         group: HolderGroup = {"Named": others, "Total": total, "Vanished": max(vanished, len(holders) - len(others))}
         told = told or Told()
-        return paragraphs(
-            group, advised=[each for each in others if not (told.has_remedy(each) or each.get("IsSkippable"))]
-        )
+        advised = [holder for holder in others if not (told.has_remedy(holder) or holder.get("IsSkippable"))]
+        found = paragraphs(group, advised=advised)
+        return [_TITLES[title], *found] if found else []
 
     def left_behind(
         self,
@@ -69,7 +69,13 @@ class HolderPrinter:
     def counts(self, report: Holders | RevocationStatus, skipped: int = 0) -> list[str]:
         """Return a line that counts the holders; none if the server does not count them, or during a revocation."""
         text = holder_counts(report, skipped) if "Confirmed" in report and not dict(report).get("RootIDs") else ""
-        return [f"Holders: {text}."] if text else []
+        lines = [f"Holders: {text}."] if text else []
+        if lost := cast("Holders", report).get("LostHosts"):
+            lines.append(
+                f"A restore has lost {counted(lost, 'further host')}, whose agents get no new leaves. "
+                f"For the repair, run: {with_own_flags('caserver doctor')}"
+            )
+        return lines
 
     def rotation_summary(self, rotation: Rotation) -> str:
         """Return the end of the output of -wait. Its last line is the result."""
@@ -96,7 +102,8 @@ class HolderPrinter:
         return self._nobody_behind(rotation.answer)
 
     def _nobody_behind(self, report: Holders) -> str:
-        if report["Unable"] or report["Unattended"] or report.get("Gone") or unserved(report) or without_reload(report):
+        doubts = report["Unable"], report["Unattended"], report.get("Gone"), report.get("LostHosts")
+        if any(doubts) or unserved(report) or without_reload(report):
             return "Finished: no holder is known to be behind."
         return "Finished: all holders have the new root."
 

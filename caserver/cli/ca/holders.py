@@ -111,7 +111,7 @@ class Rotation(NamedTuple):
             if not (holder["IsVanished"] or holder.get("KeepsWorking") or name_of(holder) in absent)
         ]
         skippable = [holder for holder in named if holder["IsSkippable"] and holder["IsBehind"]]
-        away = report["AwaitedAway"]
+        away = report["AwaitedAway"] - _working(report)
         vanished = max(0, min(report["Blockers"]["Vanished"], away - len(skippable)))
         if not skips_away:
             return cls(report, _progress(report, named, skipped=0), cut_off, away=away, vanished=vanished)
@@ -120,8 +120,17 @@ class Rotation(NamedTuple):
 
 
 def _progress(report: Holders, named: Sequence[Straggler], *, skipped: int) -> Progress:
-    awaited = max(0, report["Awaited"] - skipped)
-    return Progress(report, awaited, report["Awaited"] - awaited, min(report["Moving"], awaited), named)
+    awaited = max(0, still_awaited(report) - skipped)
+    return Progress(report, awaited, still_awaited(report) - awaited, min(report["Moving"], awaited), named)
+
+
+def still_awaited(report: Holders) -> int:
+    """Return how many holders a rotation waits for without a skip."""
+    return report.get("Awaited", report["HoldersBehind"]) - _working(report)
+
+
+def _working(report: Holders) -> int:
+    return report["KeepWorking"]["Total"] if "KeepWorking" in report else 0
 
 
 def _not_connected(group: HolderGroup) -> HolderGroup:

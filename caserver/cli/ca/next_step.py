@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from caserver.cli.ca.holders import still_awaited
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
 from caserver.cli.printers.output import left
@@ -42,7 +43,7 @@ def next_step(verdict: Verdict) -> str:
 
 def _while_healthy(verdict: Verdict) -> str:
     facts = verdict.facts
-    if facts.holders and facts.holders["HoldersBehind"] > facts.holders.get("KeepWorking", {}).get("Total", 0):
+    if facts.holders and still_awaited(facts.holders):
         return _typable(run("holders -wait", to="wait until all services have the new root"))
     if (verdict.status and verdict.status["Services"]) or (facts.hosts and facts.hosts["Joined"]):
         return _next_event(facts)

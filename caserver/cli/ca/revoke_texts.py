@@ -11,6 +11,7 @@ from caserver.cli.ca.blockers import last_resort, revocation_blockers, unreached
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import (
     BEHIND,
+    CUT_OFF,
     NOBODY,
     HolderPrinter,
     after_progress,
@@ -28,6 +29,7 @@ from caserver.cli.printers.results import DRY_RUN_DONE
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import OPEN_CONNECTIONS, Note
+from caserver.common.text.quoting import first_few
 from caserver.health.holders import titles
 
 if TYPE_CHECKING:
@@ -37,7 +39,7 @@ _REPEATED = (
     "That is the result of an earlier run. This run has revoked nothing new: if a leaf under the new root was stolen, "
     "run the command once more."
 )
-_CUT_OFF = (
+_REPAIR_CUT_OFF = (
     "Repair the holders that are cut off, or stop their services: they may still have the old roots.\n"
     "Until then, their connections with honest peers may fail."
 )
@@ -110,9 +112,9 @@ class RevocationPrinter:
     def _details(self, report: RevocationStatus, retry: Retry, told: Told) -> list[str]:
         if report["RootIDs"]:
             return told.news([*self._holders(report, BEHIND, told), *self._next_steps(report, retry)])
-        found = self._holders(report, "Holder that is cut off")
+        found = self._holders(report, CUT_OFF)
         if _has_cut_off(report):
-            found.append(_CUT_OFF)
+            found.append(_REPAIR_CUT_OFF)
         others = report.get("Skipped"), report.get("CutOff"), report.get("Unverified")
         return found + self.holders.left_behind("These holders may still trust the old root:", *others, told)
 
@@ -172,10 +174,10 @@ def warning_line(note: Note) -> str:
 
 def _limits(report: RevocationStatus) -> list[str]:
     """Return the sentences that say who may still accept the stolen leaves."""
-    if report["ValidUntil"]:
-        return [f"The stolen leaves may still work until {report['ValidUntil']}."]
     found = []
-    if _has_cut_off(report):
+    if report["ValidUntil"]:
+        found.append(f"The stolen leaves may still work until {report['ValidUntil']}.")
+    elif _has_cut_off(report):
         found.append("But some holders are cut off, and may still accept the stolen leaves.")
     elif report["HoldersBehind"]:
         found.append("But the skipped holders may accept the stolen leaves until they return.")
@@ -184,6 +186,9 @@ def _limits(report: RevocationStatus) -> list[str]:
         found.append(
             f"{start} shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}."
         )
+    if lost := next((note for note in warnings_of(report) if note.code is NoteCode.HOSTS_LOST), None):
+        start = "The" if found else "But the"
+        found.append(f"{start} hosts that a restore has lost are cut off: {first_few([*lost.names('hosts')])}.")
     when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
     return found or [f"Services refuse the stolen leaves{when}."]
 

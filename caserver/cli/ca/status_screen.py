@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.checkup import label
 from caserver.cli.ca.holder_narrator import awaited
+from caserver.cli.ca.holders import still_awaited
 from caserver.cli.ca.next_step import next_step
 from caserver.cli.ca.verdict import Verdict
 from caserver.cli.frame.own_flags import with_own_flags
@@ -170,10 +171,11 @@ class Screen:
     def _rotation(self, rotation: RotationStatus) -> str:
         text = f"{rotation['Moved']} of {counted(rotation['Services'], 'service')} moved to the new root"
         holders = self._seen.holders
-        working = holders.get("KeepWorking", {}).get("Total", 0) if holders else 0
-        if holders and (behind := holders["HoldersBehind"] - working):  # a service has moved once it has a new leaf
+        # A service has moved once it has a new leaf.
+        if holders and (behind := still_awaited(holders)):
             text += f"; waiting for {awaited(behind, holders['Holders'])}"
-        text += f"; {counted(working, 'old leaf', 'old leaves')} fetched once" if working else ""
+        if holders and (working := holders.get("KeepWorking", {}).get("Total")):
+            text += f"; {counted(working, 'old leaf', 'old leaves')} fetched once"
         return text + ("; it is unknown who else needs the old root" if rotation.get("Unknown", True) else "")
 
     def _left(self, instant: str) -> str:

@@ -51,6 +51,7 @@ class Holders(TypedDict):
     AwaitedAway: int
     PendingUntil: str | None
     States: StateCounts
+    LostHosts: int
     Checked: HolderGroup
     KeepWorking: HolderGroup
 

@@ -56,6 +56,7 @@ class HostAnswer(TypedDict):
     LastContact: NotRequired[str]
     Presence: NotRequired[str]
     AwaySince: NotRequired[str]
+    WithoutReload: NotRequired[list[str]]
     RunsOnce: NotRequired[bool]
     LacksLeaf: NotRequired[bool]
     Ephemeral: NotRequired[bool]

@@ -32,7 +32,7 @@ from caserver.server.holders.processes import Processes
 from caserver.server.holders.receipt import Receipt
 from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of, secret_of
 from caserver.server.state.machine.ledger import hour_is_over
-from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL, PRESENCE_LEVEL
+from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
 from caserver.server.state.views.contacts import are_told_apart, is_shared, successors
 from caserver.server.state.views.hosts import host_title
@@ -40,6 +40,7 @@ from caserver.server.state.views.hosts import host_title
 _NAMED_MAX = 3  # hosts in a reason
 
 _Key = tuple[str, Holder]  # with the service first
+_Unrecorded = dict[tuple[str, str], list[LeafBatch]]  # by service and root
 
 
 def count_holders(
@@ -60,7 +61,9 @@ def count_holders(
     ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
     """
     calls = lost_hosts.latest_calls(contacts) if state.restored_index else []
-    count = _Count(census, state, now, lost_hosts.rejoined(state, calls))
+    rejoined = lost_hosts.rejoined(state, calls)
+    census.linked_calls = lost_hosts.newly_linked(calls, rejoined)
+    count = _Count(census, state, now, rejoined)
     yield from count.read_receipts(receipts, heard)
     yield from count.read_ledger(complete)
     yield from count.read_stranded()
@@ -93,7 +96,8 @@ class _Count:
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
         self._recorded_old = dict[_Key, Receipt]()  # the same under former roots
-        self._nameless = defaultdict[tuple[str, str], list[LeafBatch]](list)  # by service and root
+        self._cached: _Unrecorded = defaultdict(list)  # leaves of a cache whose readers are unknown
+        self._nameless: _Unrecorded = defaultdict(list)  # leaves for which the ledger names nobody
         self._of_clones = defaultdict[str, list[Receipt]](list)  # by the ID of a host whose key is shared
         self._withdrawn = dict[tuple[_Key, str], str]()  # a root that an agent has beside that of its leaf
         self._stranded = dict[_Key, Receipt]()  # of holders that do not report
@@ -178,16 +182,16 @@ class _Count:
 
     def _note_unannounced(self, batch: HeldBatch) -> None:
         for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
-            if holder and not reporter:
+            if holder not in {"", UNKNOWN.text} and not reporter:
                 key = service, self._merged(holder)
                 self._unannounced[key] = max(batch.index, self._unannounced[key])
 
     def _without_receipt(self, batch: LeafBatch, place: int) -> None:
         service = batch.services[place]
         holder, reporter = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
-        if not holder:
+        if holder in {"", UNKNOWN.text}:
             self._census.has_gaps = True
-            self._nameless[service, batch.root_id].append(batch)
+            (self._cached if holder else self._nameless)[service, batch.root_id].append(batch)
             return
         times, at = (batch.not_before, batch.not_after), batch.issued_at
         leaf = Receipt(service, batch.serials[place] or 0, batch.root_id, batch.index, *times, holder, "", at, at)
@@ -210,24 +214,27 @@ class _Count:
     def note_nameless(self) -> None:
         """Note the leaves without a known holder, unless an operator has dismissed their holders since.
 
-        The ledger names nobody for the leaves of a cache or a pod. Readers of a cache that keep a query open get a new
-        receipt, so the others count as one holder that is offline. Pods follow no change, so while a signer is known,
-        nothing but a dismissal gets past such a leaf.
+        Readers of a cache that keep a query open get a new receipt, so the others count as one holder that is offline. Any
+        other such leaf may belong to a pod, which follows no change. Nothing but a dismissal gets past that leaf.
         """
-        census = self._census
-        are_readers = self._state.level >= PRESENCE_LEVEL and not census.pod_renewal
-        behind = {service for service, root_id in self._nameless if root_id != self._active}
-        for (service, root_id), batches in self._nameless.items():
+        behind = set[str]()
+        for (service, root_id), holding in self._unknown_holders(self._cached):
+            if root_id != self._active or service not in behind:  # otherwise it adds only a second row
+                self._note_holder(holding, self._old_leaf(holding))
+                behind.add(service)
+        for (service, root_id), holding in self._unknown_holders(self._nameless):
+            self._census.nameless.append(holding)
+            self._note_unknown(service, max(self._nameless[service, root_id], key=attrgetter("index")))
+
+    def _unknown_holders(self, leaves: _Unrecorded) -> Iterator[tuple[tuple[str, str], Holding]]:
+        """Yield one holder for each service and root, unless it is dismissed. Those under the active root come last."""
+        for service, root_id in sorted(leaves, key=lambda key: key[1] == self._active):
+            batches = leaves[service, root_id]
             last = max(batches, key=attrgetter("index"))
             times = last.not_before, max(batch.not_after for batch in batches)
             leaf = Receipt(service, 0, root_id, last.index, *times, UNKNOWN.text, "", last.issued_at, last.issued_at)
-            if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is None:
-                continue
-            if not are_readers:
-                census.nameless.append(holding)
-                self._note_unknown(service, last)
-            elif root_id != self._active or service not in behind:
-                self._note_holder(holding, self._old_leaf(holding))
+            if (holding := self._without_gone(self._holding((service, UNKNOWN), leaf))) is not None:
+                yield (service, root_id), holding
 
     def _note_unknown(self, service: str, batch: LeafBatch) -> None:
         leaves = self._doubts(batch.root_id).unknown.setdefault(service, {})
@@ -385,7 +392,7 @@ class _Count:
         deleted = DeletedCallers(self._state)
         for done, key in enumerate(self._latest | self._recorded | self._reports | self._stranded, 1):
             for holding in self._holdings(key):
-                is_deleted = deleted.got(holding.leaf) and not self._awaits_signer(holding)
+                is_deleted = deleted.has(holding.holder, holding.leaf.index) and not self._awaits_signer(holding)
                 if is_deleted or (not holding.reports and lacks_service(self._state, *key)):
                     self._note_deleted(holding, self._old_leaf(holding))
                 elif (present := self._without_gone(holding)) is not None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import cached_property
 
 from caserver.server.holders.identity import Holder, Kind, read_holder
-from caserver.server.holders.receipt import Receipt
 from caserver.server.state.machine.removals import barred_in, bars_of, removals_of
 from caserver.server.state.stored.login import SUBJECT_CLAIM, parts_of
 from caserver.server.state.stored.model import CAState
@@ -18,13 +17,12 @@ class DeletedCallers:
         self._state = state
         self._tokens = set(removals_of(state).tokens or ())
 
-    def got(self, receipt: Receipt) -> bool:
-        """Return whether one of them got a leaf."""
+    def has(self, holder: Holder, index: int) -> bool:
+        """Return whether a holder is one of them. ``index`` is that of its last leaf."""
         state = self._state
-        holder = read_holder(receipt.holder)
         if holder.host_id and state.acl.host(holder.host_id) is None:
             # A host that only a restore has lost still serves.
-            may_be_lost = state.restored_index and receipt.index <= state.restored_index
+            may_be_lost = state.restored_index and index <= state.restored_index
             return not may_be_lost or holder.host_id in removals_of(state).hosts
         if holder.kind is Kind.LOGIN and self._barred:
             return self._is_barred(*holder.login)

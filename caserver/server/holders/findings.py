@@ -75,6 +75,8 @@ class FullFinding(Finding, frozen=True, array_like=True):
     @property
     def state(self) -> HolderState:
         """The state that people see."""
+        if self.is_fetched_once:  # also while agents may still reconnect
+            return HolderState.OFFLINE
         has_failed = bool(self.reason in FAILURES or self.last_failure)
         return state_for(self.reason, self.presence, has_failed=has_failed, is_behind=self.is_behind)
 

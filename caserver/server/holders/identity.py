@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from enum import StrEnum
 from functools import lru_cache
+from hashlib import sha256
 
 from msgspec import Struct
 
@@ -17,6 +18,7 @@ from caserver.server.state.stored.login import HOST_METHOD
 # spaces only as "user UID" on a Unix socket, and as "ADDRESS of SERVER" on loopback.
 _PLACED = re.compile(r"(.*) (?:on ([^ ]+)|at ((?:user )?[^ ]*(?: of [^ ]+)?))", re.DOTALL)
 _MARK = "+"  # no holder begins with it
+_SHORT_ID = 8  # characters
 _CACHED = 1 << 15  # holders
 
 
@@ -108,6 +110,12 @@ def read_holder(text: str) -> Holder:
     if placed := _PLACED.fullmatch(text):
         return Holder(kind, placed[1].partition(" ")[2], placed[3] or "", placed[2] or "")
     return Holder(kind, account)
+
+
+def short_id(name: str, host_id: str) -> str:
+    """Return the ID that people type for a holder. A host has the one that ``caserver hosts`` shows, or did before a restore."""
+    digest = sha256(name.encode(errors="backslashreplace")).hexdigest()
+    return (host_id or read_holder(name).host_id or digest)[:_SHORT_ID]
 
 
 def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name: str = "") -> str:

@@ -6,11 +6,12 @@ contact. Such a host is no holder and blocks nothing, because it may have been r
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from math import inf
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -36,13 +37,12 @@ class LostCall(Struct, frozen=True):
     key: bytes  # as ``Host.credential``
     services: tuple[str, ...]  # of its proven leaves
     not_after: int  # of the last of them
-    host_id: str = (
-        ""  # if the records or the ledger know whose leaves they are, as after a restore into a running cluster
-    )
+    host_id: str = ""  # if the servers know whose leaves they are, as after a restore into a running cluster
     address: str = ""
     label: str = ""  # this and the next one are as in ``Contact``, and only claims of the machine
     disk: str = ""
     at: int = 0  # epoch seconds
+    successor: str = ""  # ID of the host as which its machine has joined again; that host may be deleted by now
 
     @property
     def text(self) -> str:
@@ -72,21 +72,32 @@ def rejoined(state: CAState, calls: Collection[LostCall]) -> dict[str, str]:
     """Return the present ID of each lost host whose machine has joined again, like ``successors``.
 
     A join from another disk does not count. It comes from a clone, and the programs of the original may still run.
+    The link outlasts the new host. Otherwise its revocation would wait for the former ID of the stolen machine.
     """
     found = {
         call.host_id: host.id
         for call, host in _joins(state, [call for call in calls if call.host_id and call.disk]).items()
         if is_lost(state, call.key, call.host_id) and any(each.disk == call.disk for each in host.contacts or ())
     }
+    deleted = removals_of(state).hosts
+    found |= {call.host_id: call.successor for call in calls if call.successor in deleted}
     later = successors(state.acl) if found else {}
     return {former: later.get(new, new) for former, new in found.items()}
+
+
+def newly_linked(calls: Collection[LostCall], present: Mapping[str, str]) -> list[LostCall]:
+    """Return the calls whose records lack their successor, with it. ``present`` is the result of ``rejoined``."""
+    linked = (replace(call, successor=present[call.host_id]) for call in calls if call.host_id in present)
+    return [call for call in linked if call not in calls]
 
 
 def still_calling(state: CAState, calls: Iterable[LostCall], now: int) -> list[LostCall]:
     """Return the calls that need a warning: they are recent, a leaf is valid, and the machine has not joined again."""
     recent = [call for call in calls if abs(now - call.at) < SILENT_AFTER and now < call.not_after]
     joined = _joins(state, recent)
-    return [call for call in recent if call not in joined and is_lost(state, call.key, call.host_id)]
+    return [
+        call for call in recent if not (call.successor or call in joined) and is_lost(state, call.key, call.host_id)
+    ]
 
 
 def lasts(calls: Iterable[LostCall], now: int) -> float:

@@ -108,6 +108,8 @@ class Processes:
         is_dropped = bool(holder.host_id) and self._state.acl.host(holder.host_id) is None
         if (process.id or is_dropped) and (calls := self._calls.of(caller, reporter)):
             process = self._without_token(process, report, calls, is_dropped=is_dropped)
+        elif is_dropped and not process.id:  # its query from before the restore still waits
+            process = replace(process, report=replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now))
         if is_unlisted and not is_apart:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):

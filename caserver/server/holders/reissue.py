@@ -54,7 +54,9 @@ def _held_leaves(state: CAState, receipts: Iterable[Receipt]) -> Steps[Counter[s
         key = each.holder, each.service
         if each.cache or not each.is_held or key in held:
             continue
-        if each.root_id in listed and not (deleted.got(each) or has_left(state, each.holder)):
+        if each.root_id in listed and not (
+            deleted.has(read_holder(each.holder), each.index) or has_left(state, each.holder)
+        ):
             held.add(key)
     return Counter(holder for holder, _ in held)
 

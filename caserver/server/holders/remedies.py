@@ -6,14 +6,13 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from caserver.common.holder_names import short_id
 from caserver.common.joining_again import end_shared_key
 from caserver.common.text.quoting import first_few
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.granted_names import is_address
 from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.holders.findings import FullFinding
-from caserver.server.holders.identity import UNKNOWN, Kind, read_holder
+from caserver.server.holders.identity import UNKNOWN, Kind, read_holder, short_id
 from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import AWAIT, FAILURES, WORDS, Reason

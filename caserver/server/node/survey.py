@@ -92,6 +92,15 @@ class Survey(Struct, frozen=True, dict=True):
                 found.setdefault(finding.host_id, []).append(finding.service)
         return found
 
+    @cached_property
+    def without_reload(self) -> dict[str, list[str]]:
+        """The services whose programs nothing tells to load new files, by the ID of their host."""
+        found: dict[str, list[str]] = {}
+        for finding in self.evidence.unverified:
+            if finding.lacks_reload:
+                found.setdefault(finding.host_id, []).append(finding.service)
+        return found
+
     def presence_of(self, host: Host, now: int) -> LastSeen:
         """Return whether a host that has joined is connected, and otherwise its last contact."""
         if not host.is_present:

@@ -105,7 +105,7 @@ async def test_a_blocked_revocation_is_shown_and_ends_with_0_after_the_repair(fl
 
     for words in ("revoke -host=shop-1", "revoke -continue"):
         result = await run(words)
-        assert "1 current (1 checked), 3 offline" in result
+        assert "1 checked, 3 skipped" in result
         assert (result.count(" host off-1"), result.count(VANISHED), "Mosquitto" in result) == (1, 1, False)
 
 
@@ -116,7 +116,7 @@ async def test_force_names_the_failing_host_before_the_others_that_it_cuts_off(f
 
     result = await run("revoke -continue")
 
-    assert result.index("web-1") < result.index("off-1") < result.index(VANISHED) < result.index("are cut off")
+    assert result.index("are cut off") < result.index("web-1") < result.index("off-1") < result.index(VANISHED)
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ import shutil
 import pytest
 import pytest_asyncio
 
+from caserver.cli.ca.command_lines import Retry
 from caserver.client.leaf import read_leaf
 from caserver.client.leaf_proofs import body_with_leaves
 from caserver.pki.host_proof import SKEW_MAX, make_proof
@@ -20,6 +21,7 @@ from tests.testkit.api.led_fleet import QUIET
 from tests.testkit.api.lost_hosts import LateMachine, lose, warnings
 from tests.testkit.api.restoring import change
 from tests.testkit.api.revoking import new_key
+from tests.testkit.cli.narration import PLAIN
 
 fleet = checked_fleet.fleet
 
@@ -236,6 +238,23 @@ async def test_a_host_that_the_running_cluster_has_dropped_needs_only_its_join(f
     joining = LateMachine(tmp_path / "clone") if is_clone else late
     if is_clone:
         shutil.copy(late.key_file, joining.key_file)
-    await joining.join(fleet)
+    successor = await joining.join(fleet)
 
     assert (former.id in json.dumps(await fleet.survey())) == is_clone
+    await fleet.finish(host=successor.id)
+    await fleet.pass_time(1)
+    assert (former.id in json.dumps(await fleet.survey())) == is_clone
+    assert await warnings(fleet) == []
+
+
+async def test_no_result_claims_more_than_it_knows_of_a_lost_host(fleet, lost):
+    await lost.keep_calling(fleet)
+
+    assert "A restore has lost 1 further host" in PLAIN.holders.counts(await fleet.survey())[-1]
+    await fleet.finish(host="shop-1")
+    warned = await fleet.status()
+    await fleet.run_for(300, step=10)
+    done = await fleet.status() | {name: warned[name] for name in ("Warnings", "WarningCodes")}
+    assert (
+        "But the hosts that a restore has lost are cut off: cache at " in PLAIN.result(done, Retry()).splitlines()[-1]
+    )

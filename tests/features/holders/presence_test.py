@@ -412,7 +412,6 @@ async def test_a_skipped_holder_does_not_block_although_its_service_is_denied(fl
 
 @pytest.mark.slow
 async def test_a_leaf_that_a_pod_may_have_is_foreseen_and_outlasts_force(fleet):
-    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
     record_leaves(fleet.world, "web")
     assert "no record" in (await fleet.survey())["Blockers"]["Unknown"]
     assert "no record" in (await fleet.finish("plan", host="shop-1"))["Blockers"]["Unknown"]
@@ -426,7 +425,6 @@ async def test_a_leaf_that_a_pod_may_have_is_foreseen_and_outlasts_force(fleet):
 
 @pytest.mark.slow
 async def test_a_leaf_that_a_pod_may_have_is_never_skipped_but_can_be_dismissed(fleet):
-    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
     record_leaves(fleet.world, "web")
     await fleet.finish("skip-away", host="shop-1")
     assert await fleet.run_for(80, step=20) is None

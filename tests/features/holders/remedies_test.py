@@ -12,6 +12,7 @@ from caserver.health.reported import REVOKING
 from tests.testkit.api import checked_fleet, machines
 from tests.testkit.api.acl_world import MASTER
 from tests.testkit.api.led_fleet import QUIET
+from tests.testkit.api.revoking import Agent
 from tests.testkit.cli import at_leader
 
 fleet = checked_fleet.fleet
@@ -59,7 +60,8 @@ async def test_a_host_that_a_restore_has_dropped_joins_again(fleet, run):
     backup = await machines.save(fleet.world)
     lost = await fleet.checked("web-1")
     await machines.restore(fleet.world, backup)
-    await fleet.survey()
+    (holder,) = (await fleet.survey())["Holders"]
+    assert (holder["ID"], holder["State"]) == (lost.id[:8], "failing")
     await fleet.stop(lost)
     output = await run("holders")
 
@@ -155,3 +157,14 @@ async def test_the_remedy_of_a_blocked_revocation_is_that_of_its_blocker(fleet, 
     assert remedy.endswith("cannot return now, run: caserver revoke -continue -skip-away")
     await fleet.finish("skip-away")
     assert await fleet.run_for(120) is not None
+
+
+async def test_the_dismissal_of_an_agent_names_all_its_services(fleet, run):
+    agent = await fleet.checked("both", "one")
+    await run("hosts update both -service=one -service=two")
+    fleet.holders.append(other := Agent(**vars(agent) | {"service": "two", "root_id": ""}))
+    agent.configured = other.configured = "one", "two"
+    await other.follow()
+    await fleet.stop(agent, other)
+
+    assert "2 holders:\n  one on host both\n  two on host both\n" in await run("holders dismiss one")

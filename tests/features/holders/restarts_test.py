@@ -52,7 +52,7 @@ async def test_a_crashed_server_that_returns_with_its_records_has_no_unknown_rea
 
 
 async def test_skip_away_gets_past_readers_whose_records_are_lost(fleet):
-    record_leaves(fleet.world, "web")
+    record_leaves(fleet.world, "web", is_cached=True)
 
     assert await blockers(fleet) == UNKNOWN_READERS
     await fleet.finish(host="shop-1")
@@ -62,18 +62,45 @@ async def test_skip_away_gets_past_readers_whose_records_are_lost(fleet):
     assert names((await fleet.status())["Skipped"]) == [("unknown holders", "NoNewLeaf")]
 
 
-async def test_a_signer_that_appears_ends_the_skip_of_unknown_readers(fleet):
-    record_leaves(fleet.world, "web")
+async def test_after_a_loss_of_the_records_only_a_cached_leaf_can_be_skipped(fleet):
+    await fetch_by_hand(fleet)
+    record_leaves(fleet.world, "pod")
+
+    await start_from(fleet, MemoryDisk())
+
+    found = (await fleet.survey())["Blockers"]
+    assert [(each["Service"], each["IsSkippable"]) for each in found["Named"]] == [("web", True)]
     await fleet.finish("skip-away", host="shop-1")
-
-    fleet.world.node.receipts.note_signer("east", "signer", "", 600)
-
     assert await fleet.run_for(100, step=10) is None
     assert "may belong to pods" in (await fleet.status())["Unknown"]
 
 
+async def test_a_withdrawal_names_the_unknown_readers_under_each_former_root(fleet):
+    oldest = fleet.state.active_root.id
+    for _ in range(2):
+        record_leaves(fleet.world, "tool", is_cached=True)
+        read(await put(fleet.world, "/v1/connect/ca/rotate"))
+        await fleet.pass_time(QUIET)
+
+    plan = read(await put(fleet.world, f"/v1/connect/ca/withdraw?plan&root={oldest}"))
+
+    assert [warning for warning in plan["Warnings"] if warning.endswith("break: tool")]
+    assert (await fleet.survey())["States"]["Offline"] == 1
+
+
+async def test_a_dismissal_of_unknown_readers_hides_none_under_a_later_root(fleet):
+    record_leaves(fleet.world, "tool", is_cached=True)
+    read(await put(fleet.world, "/v1/connect/ca/rotate"))
+    read(await fleet.dismiss(name="unknown holders"))
+    await fleet.pass_time(QUIET)
+
+    record_leaves(fleet.world, "tool", is_cached=True)
+
+    assert await blockers(fleet) == UNKNOWN_READERS
+
+
 async def test_dismissed_readers_do_not_return_in_a_new_cluster_after_the_withdrawal(fleet):
-    record_leaves(fleet.world, "web")
+    record_leaves(fleet.world, "web", is_cached=True)
     read(await fleet.dismiss(name="unknown holders"))
     await fleet.finish(host="shop-1")
     assert await fleet.run_for(100, step=5) is not None
@@ -85,7 +112,7 @@ async def test_dismissed_readers_do_not_return_in_a_new_cluster_after_the_withdr
 
 async def test_a_pod_and_its_signer_stay_known(fleet):
     receipts = fleet.world.node.receipts
-    (leaf,) = record_leaves(fleet.world, "web")
+    (leaf,) = record_leaves(fleet.world, "web", is_cached=True)
     receipts.note_pod(leaf, Pod("east", "", "shop", "web-0", "uid", "", 1), leaf.not_after, leaf.root_id)
     receipts.note_signer("east", "signer", "", 600)
 
@@ -233,7 +260,7 @@ async def test_a_server_is_degraded_while_it_cannot_store_its_records(fleet):
 
 @pytest.mark.parametrize("hours", [-1, 0])
 async def test_a_dismissal_of_unknown_holders_does_not_cover_a_holder_whose_record_is_lost_later(fleet, hours):
-    record_leaves(fleet.world, "web")
+    record_leaves(fleet.world, "web", is_cached=True)
     await fetch_by_hand(fleet)
     await restart(fleet, is_crash=True)
     read(await fleet.dismiss(name="unknown holders"))
@@ -254,7 +281,7 @@ async def test_a_dismissal_of_unknown_holders_covers_no_later_leaf_after_a_start
     read(await fleet.dismiss(name="unknown holders"))
     await fleet.pass_time(2 * QUIET)
 
-    record_leaves(fleet.world, "web")
+    record_leaves(fleet.world, "web", is_cached=True)
 
     assert await blockers(fleet) == UNKNOWN_READERS
 

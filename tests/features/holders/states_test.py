@@ -89,7 +89,9 @@ async def test_a_host_whose_agent_has_fallen_silent_warns_beside_its_single_run(
     await job.report(is_last=True)
     await place.fleet.stop(agent, job)
 
-    assert ("WARN", "1 of 3 is offline: db-1") in await findings(place)
+    await with_once(place)
+
+    assert ("WARN", "1 of 4 is offline: db-1") in await findings(place)
 
 
 @pytest.mark.parametrize("fetch", [by_hand, with_once])
@@ -127,6 +129,7 @@ async def test_a_forgotten_reload_stands_out_before_and_after_a_revocation(place
         r"Revoked: service api\. But nothing shows that .*: nginx on host edge\.", text.splitlines()[-1]
     )
     assert "No check has seen that the old root is gone in client on host laptop." in text
+    assert re.search(r"\nedge .* nginx: nothing shows that its program loads", await place.run("caserver hosts"))
     assert [result.partition(":")[0] for _, result in await findings(place)] == ["nginx on host edge"]
 
     async def set_exec():
@@ -141,3 +144,31 @@ async def test_in_a_tidy_fleet_a_change_prints_at_most_twelve_lines(place, comma
     await place.fleet.checked("plain", "db", extra={"Verified": False})
 
     assert len((await place.run(f"caserver {command}")).splitlines()) <= 12
+
+
+async def test_the_list_of_hosts_tells_a_single_run_from_a_silent_agent(place):
+    await with_once(place)
+    await place.fleet.stop(await place.host("off", "db"))
+
+    text = await place.run("caserver hosts")
+
+    assert re.findall(r"(?m)^(\w+) .* offline .*(with -once|out of contact)", text) == [
+        ("job", "with -once"),
+        ("off", "out of contact"),
+    ]
+
+
+async def test_a_closed_port_has_its_row_in_the_result_of_a_revocation(place):
+    await place.fleet.checked("stopped", "db", confirms=False, extra={"PortClosed": True})
+
+    assert [*rows(await place.run("caserver revoke -service=api"))] == ["host stopped"]
+
+
+async def test_the_released_count_of_awaited_holders_keeps_a_leaf_that_goes_on_working(place):
+    await by_hand(place)
+    await place.run("caserver rotate -wait")
+
+    found = await place.fleet.survey()
+
+    assert (found["Awaited"], found["AwaitedAway"], found["KeepWorking"]["Total"]) == (1, 1, 1)
+    assert "For " not in await place.run("caserver holders")

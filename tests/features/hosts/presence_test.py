@@ -37,8 +37,8 @@ def test_only_a_connected_host_is_current_and_machines_that_end_by_themselves_ar
         "old     30000000  web       offline  no       it has shut down, or was dismissed",
     ]
     assert re.sub(r" -http-addr=\S+", "", notes).splitlines()[:2] == [
-        "Vanished: 2 ephemeral machines. If none still runs: caserver holders dismiss -vanished",
-        "Gone: 1 machine, shut down or dismissed.",
+        "Offline without a shutdown: 2 ephemeral machines. If none still runs: caserver holders dismiss -vanished",
+        "Offline after a shutdown or a dismissal: 1 machine.",
     ]
 
 

@@ -10,8 +10,7 @@ from msgspec.structs import replace
 
 from caserver.server.acl.machines.principals import Explained, require_unbarred
 from caserver.server.holders.deleted import DeletedCallers
-from caserver.server.holders.identity import holder_of
-from caserver.server.holders.receipt import Receipt
+from caserver.server.holders.identity import holder_of, read_holder
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.removals import BARS_MAX, bars_of, removals_of, with_removals
 from caserver.server.state.machine.state_machine import CAStateMachine
@@ -355,7 +354,7 @@ async def test_a_barred_login_is_known_at_every_kind_of_address(world, address):
 
     read(await add_bar(world, "system:web", "logins"))
 
-    assert DeletedCallers(world.log.state).got(Receipt("web", 1, "root", 1, 0, 1, holder, "", 0, 0))
+    assert DeletedCallers(world.log.state).has(read_holder(holder), 1)
 
 
 async def test_a_repeated_bar_continues_the_revocation(fleet, world):

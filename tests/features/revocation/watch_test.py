@@ -152,7 +152,7 @@ def test_failing_holders_come_first_and_vanished_ones_share_a_line(server, capsy
 @pytest.mark.parametrize(
     ("left", "named"),
     [
-        ({"Gone": 3}, "2 current (2 checked), 3 dismissed or shut down."),
+        ({"Gone": 3}, "2 checked, 3 dismissed or shut down."),
         ({"Unverified": group(holder("plain", "Delivered"))}, "host plain"),
         ({"CutOff": group(AWAY)}, "may still trust the old root"),
         (

@@ -78,7 +78,9 @@ class Losses:
         for batch in (batch for hour in hours for batch in hour.batches.values() if batch.index == state.index):
             holders = batch.holders if isinstance(batch, HeldBatch) else ()
             unnamed = [
-                Leaf.of(service, batch) for service, holder in zip_longest(batch.services, holders) if not holder
+                Leaf.of(service, batch)
+                for service, holder in zip_longest(batch.services, holders)
+                if holder in {None, "", UNKNOWN.text}
             ]
             self._issued_at |= dict.fromkeys(unnamed, self._loop.lived)
             self.below_level_4.update(unnamed if state.level < HOLDERS_LEVEL else ())

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.operations.receipts import ExchangeReceipts
-from caserver.server.state.stored.commands import IssueLeaves
+from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves
 from caserver.server.state.stored.model import HOUR, LeafBatch
 from tests.testkit.api.world import running
 from tests.testkit.doubles.fakes import SeededEntropy
@@ -14,12 +15,13 @@ from tests.testkit.doubles.fakes import SeededEntropy
 MOST = 400  # receipts in a table
 
 
-def record_leaves(world, *services):
-    """Enter leaves in the ledger, and return them."""
+def record_leaves(world, *services, is_cached=False):
+    """Enter leaves in the ledger, and return them. Unless they are cached, they are like those of pods."""
     log, at = world.leader_log, int(world.clock.now().timestamp())
     state, times = log.state, (at - 60, at + 72 * HOUR)
     serials = tuple((state.index << 32) + number for number in range(len(services)))
-    log.commit(IssueLeaves(at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)))
+    given = at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)
+    log.commit(IssueHeldLeaves(*given, (UNKNOWN.text,) * len(services)) if is_cached else IssueLeaves(*given))
     return [
         IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
         for service, serial in zip(services, serials, strict=True)

@@ -19,7 +19,8 @@ KEY, ROOT_KEY, OTHER_KEY = private_key("ec-256"), private_key("ec-256-b"), priva
 def certificate(name, key, issuer, issuer_key, *, is_ca=False, domain=DOMAIN, days=1):
     subject, issuer = (x509.Name.from_rfc4514_string(f"CN={each}") for each in (name, issuer))
     builder = x509.CertificateBuilder(issuer, subject, key.public_key(), 1, NOW - timedelta(2), NOW + timedelta(days))
-    builder = builder.add_extension(x509.BasicConstraints(is_ca, None), critical=True)
+    if is_ca is not None:
+        builder = builder.add_extension(x509.BasicConstraints(is_ca, None), critical=True)
     uri = x509.UniformResourceIdentifier(f"spiffe://{domain}" + ("" if is_ca else f"/ns/default/dc/dc1/svc/{name}"))
     builder = builder.add_extension(x509.SubjectAlternativeName([uri]), critical=False)
     return builder.sign(issuer_key, None if is_mldsa(issuer_key) else hashes.SHA256()).public_bytes(Encoding.DER)
@@ -47,8 +48,8 @@ def test_an_invalid_leaf_proves_nothing(fault):
 
 @pytest.mark.parametrize(
     ("link", "found"),
-    [({}, ["web"]), ({"is_ca": False}, []), ({"days": -1}, []), ({"issuer_key": OTHER_KEY}, [])],
-    ids=["valid", "no CA", "expired", "forged"],
+    [({}, ["web"]), ({"is_ca": False}, []), ({"is_ca": None}, []), ({"days": -1}, []), ({"issuer_key": OTHER_KEY}, [])],
+    ids=["valid", "no CA", "no constraints", "expired", "forged"],
 )
 def test_the_chain_must_lead_to_a_root(link, found):
     issuer = certificate("issuer", OTHER_KEY, "root", **{"issuer_key": ROOT_KEY, "is_ca": True} | link)

@@ -10,12 +10,12 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import asdict, replace
 
-from caserver.common.holder_names import short_id
 from caserver.health.holder_states import HolderState
 from caserver.pki.effect_report import Obstacle
 from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.holders.evidence import Evidence
 from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Group
+from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
 from caserver.server.holders.remedies import words_of
@@ -190,7 +190,12 @@ class StateCounts(Document, frozen=True):
     @classmethod
     def of(cls, evidence: Evidence) -> StateCounts:
         """Build the document. A holder in several lists has the most urgent state."""
-        listed = (*evidence.findings, *evidence.blockers, *evidence.away)
+        listed = (
+            *evidence.findings,
+            *evidence.blockers,
+            *evidence.away,
+            *(each for each in evidence.unverified if each.is_fetched_once),
+        )
         states = {
             (each.service, each.holder, each.host_id): state
             for state in reversed(HolderState)
@@ -198,7 +203,8 @@ class StateCounts(Document, frozen=True):
             if each.state is state
         }
         counts = Counter(states.values())
-        others = evidence.confirmed + evidence.written + evidence.unable + len(evidence.behind) - len(states)
+        behind = {(each.service, each.holder, each.host_id) for each in evidence.behind}
+        others = evidence.confirmed + evidence.written + evidence.unable - len(states.keys() - behind)
         counts[HolderState.CURRENT] += max(0, others)
         return cls(**{state.value: counts[state] for state in HolderState})
 

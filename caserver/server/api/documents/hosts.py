@@ -132,6 +132,9 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
     last_contact: Annotated[datetime | None, Meta(description="In lists: its last login, leaf or report.")] = None
     presence: Annotated[str, Meta(description="In lists: connected, away, gone or unknown.")] = ""
     away_since: datetime | None = None
+    without_reload: Annotated[
+        tuple[str, ...], Meta(description="In lists: services whose programs nothing reloads.")
+    ] = ()
     runs_once: Annotated[bool, Meta(description="In lists: it is away, because its agent runs with -once.")] = False
     lacks_leaf: Annotated[
         bool, Meta(description="In lists: it is connected, but no leaf or report of it is known.")

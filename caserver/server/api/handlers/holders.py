@@ -13,7 +13,6 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import replace
 
-from caserver.common.holder_names import short_id
 from caserver.errors import InvalidQuery
 from caserver.server.api.call import Call, NodeView, Reply, json_reply
 from caserver.server.api.documents.ca import Count, Document
@@ -43,6 +42,7 @@ from caserver.server.api.handlers.connect_ca import check_ca
 from caserver.server.authority.rotation.revocation_time import RevocationTime, revocation_time
 from caserver.server.holders.evidence import add_partners, unable_partners
 from caserver.server.holders.findings import NAMED_MAX, Group
+from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
 from caserver.server.holders.risks import reload_risks
@@ -110,19 +110,22 @@ class Holders(Document, frozen=True):
     gone: Gone
     awaited: Annotated[
         Count,
-        Meta(description="Holders that are behind, without those that keep working, and absent ones that are cut off."),
+        Meta(description="Holders that are behind, without absent ones that are cut off."),
     ]
     awaited_away: Annotated[Count, Meta(description="Those of them that skip-away gets past.")]
     pending_until: Annotated[
         datetime | None, Meta(description="The earliest PendingUntil of all that fail; null if one has none.")
     ]
     states: StateCounts
+    lost_hosts: Annotated[
+        Count, Meta(description="Agents that call as hosts which a restore has lost. No list has them.")
+    ]
     checked: Annotated[
         HolderGroup, Meta(description="The current holders in whose programs a check has seen the roots.")
     ]
     keep_working: Annotated[
         HolderGroup,
-        Meta(description="They were fetched once and are behind, but the old root has cross-signed the new one."),
+        Meta(description="Those of AwaitedAway that were fetched once, and work with the new leaves."),
     ]
 
 
@@ -152,9 +155,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
     working = [finding for finding in evidence.behind if keeps_working(found, finding)]
     awaited = [
-        finding
-        for finding in evidence.behind
-        if not keeps_working(found, finding) and (not finding.is_cut_off or finding.presence == Presence.CONNECTED)
+        finding for finding in evidence.behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED
     ]
     unverified = Group.of(evidence.unverified)
     risks = reload_risks(state, unverified.named, timing.now)
@@ -191,6 +192,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         awaited_away=sum(finding.is_skippable for finding in awaited),
         pending_until=end_of_grace((each, found.risks.get(each)) for each in found.failing),
         states=StateCounts.of(evidence),
+        lost_hosts=len(found.census.lost_hosts),
         checked=HolderGroup.of(Group.of(sorted(evidence.checked, key=attrgetter("service", "holder"))), state.acl),
         keep_working=HolderGroup.of(Group.of(working), state.acl),
     )

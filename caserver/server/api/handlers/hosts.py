@@ -146,6 +146,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         unverified=tuple(sorted(node.surveyor.unverified(host.id))),
         away_since=instant(seen.last_at) if seen.presence is Presence.AWAY else None,
         problems=problems,
+        without_reload=tuple(sorted(survey.without_reload.get(host.id, ()))),
         runs_once=seen.presence is not Presence.CONNECTED and host.id in survey.evidence.single_run_hosts,
         confirmed=tuple(service for service in fine if in_effect[service]),
         written=tuple(service for service in fine if not in_effect[service]),

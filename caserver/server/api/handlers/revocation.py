@@ -131,6 +131,7 @@ class RevocationStatus(Document, frozen=True):
 
 
 def _with_details(document: RevocationStatus, details: Details, acl: ACLState) -> RevocationStatus:
+    is_plan = not any(finding.is_behind for finding in details.skipped.named)
     return replace(
         document,
         behind=Straggler.each_of(acl, details.behind),
@@ -140,7 +141,7 @@ def _with_details(document: RevocationStatus, details: Details, acl: ACLState) -
         fault=details.fault,
         waits=tuple(RevocationWait(**asdict(wait)) for wait in details.waits),
         blockers=Blockers.with_doubts(details.blockers, acl, details.unknown, details.unsure),
-        skipped=HolderGroup.of(details.skipped, acl),
+        skipped=(HolderGroup.of_absent if is_plan else HolderGroup.of)(details.skipped, acl),
         unverified=HolderGroup.of(details.unverified, acl),
         cut_off=HolderGroup.of(details.cut_off, acl),
         verified=details.verified,

@@ -44,6 +44,7 @@ from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, C
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.authority.leaves.serials import SerialRecorder
 from caserver.server.authority.leaves.trial_order import trial_order
+from caserver.server.holders.identity import UNKNOWN
 from caserver.server.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey, Terms
 from caserver.server.operations.pods import PodKey
 from caserver.server.operations.request import Failure
@@ -52,6 +53,7 @@ from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.ledger import BACKDATED
 from caserver.server.state.machine.revocation import key_refusal
 from caserver.server.state.stored.commands import IssueHeldLeaves, IssueLeaves
+from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import HOUR, CAState, Effective, LeafBatch
 from caserver.server.state.stored.results import Reason, Refused
 from caserver.server.state.views.denial import denial
@@ -220,7 +222,7 @@ class Issuance:
             self._admit(caller, state, effective)
         except Exception as exc:  # noqa: BLE001 see ``_refusal``
             return _refusal(exc)
-        return _Wanted(grant, b"", named, caller, host_id, (terms and terms.holder) or "")
+        return _Wanted(grant, b"", named, caller, host_id, (terms.holder or "") if terms else _readers(state))
 
     def _check_pod(
         self, key: PodKey, state: CAState, effective: Effective, authorize: _Authorize
@@ -287,7 +289,7 @@ class Issuance:
             self._admit(caller, state, effective)
         except CaserverError as exc:
             return _refusal(exc)
-        return _Wanted(for_own_key(grant, key.public_key), key.public_key, None, caller)
+        return _Wanted(for_own_key(grant, key.public_key), key.public_key, None, caller, holder=_readers(state))
 
     def _release(self, checked: Iterable[_Wanted | CaserverError]) -> None:
         for each in checked:
@@ -579,3 +581,8 @@ def _fail(requests: Sequence[_Request], error: BaseException) -> None:
         error = CaserverError("internal error")
     for request in requests:
         request.fail(error)
+
+
+def _readers(state: CAState) -> str:
+    """Return the holder of a cached leaf in the ledger. After a loss of the records, only this tells it from the leaf of a pod."""
+    return UNKNOWN.text if state.level >= PRESENCE_LEVEL else ""

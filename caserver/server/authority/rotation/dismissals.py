@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.common.holder_names import short_id, short_name
+from caserver.common.holder_names import short_name
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, NotFound
 from caserver.remedies import outside
@@ -16,6 +16,7 @@ from caserver.server.holders.evidence import finding_of
 from caserver.server.holders.exemptions import exemption_of, out_of_contact
 from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
+from caserver.server.holders.identity import short_id
 from caserver.server.holders.reasons import Reason
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
 from caserver.server.state.stored.model import CAState
@@ -43,10 +44,11 @@ class Dismissals:
         chosen = _vanished(census) if request.name is None else _named(state, census, request.name)
         exemption = exemption_of([process for _, process in chosen], self._clock.now().timestamp())
         ids = set(exemption.ids)
+        # One agent serves several services, and is dismissed with all of them.
+        chosen = [each for each in out_of_contact([*census.holdings, *census.nameless]) if each[1].id in ids]
         findings = {
             (holding.service, holding.holder): (holding.holder, finding_of(holding, process, Reason.AWAY))
             for holding, process in chosen
-            if process.id in ids
         }
         index: int = state.index
         if chosen and not request.dry_run:

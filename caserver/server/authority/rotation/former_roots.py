@@ -473,10 +473,11 @@ def _unaffected(state: CAState, gone: Sequence[str]) -> Collection[str]:
 
 def _breaking(state: CAState, census: Census, gone: Sequence[str], now: int) -> list[Note]:
     """Name the services and holders that break, by the side that refuses the connection."""
-    ending = ending_with(state, census.behind, gone)
-    behind = [(service, holder) for service, holder in ending if holder != UNKNOWN.text]
+    behind = [
+        (service, holder) for service, holder in ending_with(state, census.behind, gone) if holder != UNKNOWN.text
+    ]
     unknown = {service for service, leaves in census.unknown.items() if leaves.keys() & gone}
-    unknown.update(service for service, holder in ending if holder == UNKNOWN.text)
+    unknown.update(each.service for each in census.holdings if each.holder == UNKNOWN and each.leaf.root_id in gone)
     renewed = {name for batch in unexpired(state.ledger, now) if batch.root_id not in gone for name in batch.services}
     by_lag = {lag: [each for each in behind if census.lag_of(*each) is lag] for lag in Lag}
     holders = {lag: [*map(" on ".join, found)] for lag, found in by_lag.items()}

@@ -161,7 +161,7 @@ class Untidy:
     def _check_result(self) -> None:
         printed = self._trial.type("caserver revoke -continue")
         assert f"Revoked: host {self._thief.name}. But the skipped holders" in printed, printed
-        assert f"{len(self._away) + self._vanished} offline" in printed, printed
+        assert f"{len(self._away) + self._vanished} skipped" in printed, printed
         assert ("1 dismissed or shut down" in printed) != self._is_short, printed
         unchecked = {holder for holder, reason in self._unverified.items() if reason == "Delivered"}
         self._require_skipped(printed, "may still trust the old root", self._unverified.keys() - unchecked)
