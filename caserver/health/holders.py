@@ -112,10 +112,10 @@ def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
     if not holders:
         return []
     text = f"offline, and without the present roots: {titles(holders)}"
-    remedy = outside(
-        "if such a program still runs, start its agent, or fetch its leaf and the roots again; otherwise nothing is needed. "
-        "This warning names a holder until it calls with the same token, until its leaf expires, or until you dismiss it"
-    )
+    remedy = outside("start its agent, or fetch its leaf and the roots again").given("if such a program still runs")
+    remedy = remedy.otherwise(outside("this warning ends when the leaves expire"))
+    if first := holders[0].get("ID"):
+        remedy = remedy.otherwise(run("holders dismiss", first), f"only if {_title(holders[0])} no longer runs")
     return [finding("HolderBehind", "holders", text, remedy)]
 
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
 Row = tuple[str, object]  # label and value
 
+_SHARED = "several machines use its key"
 _ABSENCES = {
     "away": "its agent is out of contact",
     "gone": "it has shut down, or was dismissed",
@@ -120,7 +121,14 @@ def _state(host: HostAnswer, now: datetime | None) -> tuple[str, str]:
     if "KeptUntil" in host:
         return HolderState.OFFLINE, "it has shut down, and ends by itself"
     found = [*_causes(host, now)]
-    return next((each for state in HolderState for each in found if each[0] == state), (HolderState.CURRENT, ""))
+    state, cause = next(
+        (each for state in HolderState for each in found if each[0] == state), (HolderState.CURRENT, "")
+    )
+    return state, "; ".join(filter(None, [cause, _SHARED if _is_shared(host) else ""]))
+
+
+def _is_shared(host: HostAnswer) -> bool:
+    return len(host.get("Machines", ())) > 1
 
 
 def _causes(host: HostAnswer, now: datetime | None) -> Iterator[tuple[str, str]]:
@@ -128,8 +136,6 @@ def _causes(host: HostAnswer, now: datetime | None) -> Iterator[tuple[str, str]]
         yield HolderState.OFFLINE, absence
     for problem in host.get("Problems", ()):
         yield state_of(problem), f"{problem['Service']}: {problem['Problem']}"
-    if len(host.get("Machines", ())) > 1:
-        yield HolderState.FAILING, "several machines use its key"
     if host.get("LacksLeaf"):
         yield HolderState.UPDATING, "it has no leaf yet"
     if services := host.get("WithoutReload"):
@@ -152,7 +158,7 @@ def _counted_as(host: HostAnswer, state: str) -> str:
     """Return the presence of a host that ends by itself and needs no line of its own; empty for any other host."""
     if "KeptUntil" in host:
         return "gone"
-    is_routine = host.get("Ephemeral") and state != HolderState.FAILING
+    is_routine = host.get("Ephemeral") and state != HolderState.FAILING and not _is_shared(host)
     return host["Presence"] if is_routine and host.get("Presence") in {"away", "gone"} else ""
 
 
@@ -182,7 +188,7 @@ def host_listing(hosts: list[HostAnswer], now: datetime | None, *, lists_all: bo
         ("Name", "ID", "Services", "State", "Checked", "Cause"),
         [*by_name(failing), *by_name(others)],
         "No host is connected." if hosts else "There is no host. See how to invite one with: caserver invite -h",
-        [*_counts(unlisted), *([doctor] if failing else [])],
+        [*_counts(unlisted), *([doctor] if failing or any(map(_is_shared, hosts)) else [])],
         prose=("Services",),
     )
 

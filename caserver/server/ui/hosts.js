@@ -64,8 +64,8 @@ function row(host, explained) {
 }
 
 /** A host is as far as the most urgent one of its services. */
-function stateOf({ Presence, Problems = [], Machines = [], LacksLeaf }) {
-  const states = [...Problems.map(({ State }) => State), Machines.length > 1 && 'failing', Presence !== 'connected' && 'offline',
+function stateOf({ Presence, Problems = [], LacksLeaf }) {
+  const states = [...Problems.map(({ State }) => State), Presence !== 'connected' && 'offline',
     LacksLeaf && 'updating'];
   return ['failing', 'offline', 'updating'].find((word) => states.includes(word)) ?? 'current';
 }

@@ -12,7 +12,7 @@ from tests.testkit.api.revoking import new_key, read
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator
 
 REVOKE = "caserver revoke -host=thief"
-GONE = r"gone for good|no longer (runs?|exists?)|is gone"
+GONE = r"gone for good|no longer (runs?|exists?)|is gone|cannot return now"
 
 
 @pytest_asyncio.fixture
@@ -156,12 +156,9 @@ async def test_a_job_that_runs_once(place, stolen):
         await job.follow()
         await job.report(is_last=True)
 
-    def start_agent():
-        job.is_running = True
+    again = Hand(r"run it again|repeat the command that fetched", run_job)
 
-    again = Hand(r"run it again|repeat the command that got", run_job)
-
-    await Operator(place, again, Hand("^check that the agent of", start_agent)).repair()
+    await Operator(place, again).repair()
 
     require_refusals(place, stolen)
 

@@ -18,6 +18,7 @@ from caserver.errors import NotLeader, ProviderUnavailable
 from caserver.health.faults import Fault
 from caserver.health.ready_codes import ELECTION_GRACE, GRACE
 from caserver.server.api.checks.gathering import follows_same_leader
+from caserver.server.daemon.supervision import Supervisor
 from caserver.server.node.frames import encode_answer
 from caserver.server.node.survey import REFRESH
 from caserver.server.operations.ca import DROP_AFTER
@@ -165,8 +166,9 @@ async def test_every_signal_learns_of_a_holder_that_would_block_a_revocation(sit
     await site.world.clock.advance(100)
     assert await site.agreed() == {}
 
-    await Agent(site.world, "db", MASTER).follow()
-    await site.world.clock.advance(100)
+    async with Supervisor().running("presence", site.world.node.receipts.presence.run):
+        await Agent(site.world, "db", MASTER).follow()
+        await site.world.clock.advance(100)
 
     assert await site.agreed() == {"RevocationBlocked": "warning"}
 
