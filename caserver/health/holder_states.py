@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from caserver.common.answers.holders import Straggler
 
-_OVERDUE = frozenset({"Silent", "NoNewLeaf", "Ended", "Removed", "Replaced"})  # reasons
+_SILENT = frozenset({"Silent", "NoNewLeaf", "Ended", "Replaced"})  # reasons
 
 
 class HolderState(StrEnum):
@@ -16,7 +16,7 @@ class HolderState(StrEnum):
 
     FAILING = "failing"  # it needs a repair
     OFFLINE = "offline"  # it is out of contact, and its program may still run
-    UPDATING = "updating"  # it follows a change of the roots
+    UPDATING = "updating"  # it has not confirmed a change yet
     CURRENT = "current"
 
 
@@ -25,10 +25,10 @@ def state_for(reason: str, presence: str, *, has_failed: bool, is_behind: bool) 
 
     A holder that stops after a failure stays failing, because its next start would fail in the same way.
     """
-    is_overdue = is_behind and reason in _OVERDUE
-    if has_failed or reason == "Denied" or (presence == "connected" and is_overdue and reason != "Removed"):
+    if has_failed or reason == "Denied":
         return HolderState.FAILING
-    if presence == "away" or is_overdue:
+    is_silent = is_behind and reason in _SILENT and presence != "connected"  # an older server knows no presence
+    if presence == "away" or is_silent or (is_behind and reason == "Removed"):
         return HolderState.OFFLINE
     return HolderState.UPDATING if is_behind else HolderState.CURRENT
 

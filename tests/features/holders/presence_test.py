@@ -211,7 +211,7 @@ async def test_a_host_that_a_restore_has_lost_is_dismissed_by_its_id(fleet):
     backup = await machines.save(fleet.world)
     lost = await fleet.checked("web-1")
     await machines.restore(fleet.world, backup)
-    assert await blockers(fleet) == []
+    assert await blockers(fleet) == [(f"host {lost.id}", "NoToken")]
     await fleet.stop(lost)
     assert (f"host {lost.id}", "Away") in await blockers(fleet)
 

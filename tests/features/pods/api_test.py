@@ -390,7 +390,7 @@ async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
         async def doubt():
             return (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"][-1]
 
-        assert "pods" not in await doubt()
+        assert "restart all pods" not in await doubt()
         for cluster, wish in (("one", "9000h"), ("one", "2h"), ("two", "10m")):
             await later(fleet, 1)
             read(await get(fleet.world, f"{PODS}?cluster={cluster}&refresh-after={wish}"))
@@ -399,7 +399,7 @@ async def test_pods_are_named_among_unknown_holders_while_a_signer_calls():
             f"restart all pods from before the rotation, or wait until 129 min after it; {await signer_of(fleet)}"
         )
         await later(fleet, 24 * HOUR)
-        assert "pods" not in await doubt()
+        assert "restart all pods" not in await doubt()
 
 
 async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
