@@ -14,7 +14,7 @@ from caserver.server.operations.revocation import HoldersDismissed
 from caserver.server.operations.table import OPERATIONS
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.sealing import sealed_values
-from caserver.server.state.stored.commands import DeleteToken
+from caserver.server.state.stored.commands import DeleteToken, IssueHeldLeaves
 from caserver.server.state.stored.results import Refused
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import KEYRING
@@ -119,7 +119,9 @@ async def test_an_operation_that_signs_leaves_only_records_them(name):
     (leaf,) = (await scene.ask()).results
 
     assert isinstance(leaf, IssuedLeaf), leaf
-    assert {type(command) for command, _ in scene.log.entries} == {IssueHeldLeaves}
+    # The ledger names no holder for a pod.
+    recorded = IssueLeaves if name == "SignForPods" else IssueHeldLeaves
+    assert {type(command) for command, _ in scene.log.entries} == {recorded}
 
 
 @every_write
