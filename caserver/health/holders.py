@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from math import ceil
 from typing import TYPE_CHECKING, cast
 
-from caserver.common.holder_names import short_name
+from caserver.common.holder_names import UNKNOWN_HOLDERS, short_name
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.health.holder_states import state_of
@@ -114,8 +114,9 @@ def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
     text = f"offline, and without the present roots: {titles(holders)}"
     remedy = outside("start its agent, or fetch its leaf and the roots again").given("if such a program still runs")
     remedy = remedy.otherwise(outside("this warning ends when the leaves expire"))
-    if first := holders[0].get("ID"):
-        remedy = remedy.otherwise(run("holders dismiss", first), f"only if {_title(holders[0])} no longer runs")
+    # The ID of the unknown holders also stands for leaves that may belong to pods.
+    if first := next((each for each in holders if "ID" in each and each["Holder"] != UNKNOWN_HOLDERS), None):
+        remedy = remedy.otherwise(run("holders dismiss", first["ID"]), f"only if {_title(first)} no longer runs")
     return [finding("HolderBehind", "holders", text, remedy)]
 
 

@@ -186,9 +186,11 @@ def _limits(report: RevocationStatus) -> list[str]:
         found.append(
             f"{start} shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}."
         )
-    if lost := next((note for note in warnings_of(report) if note.code is NoteCode.HOSTS_LOST), None):
+    if lost := next((note for note in reversed(warnings_of(report)) if note.code is NoteCode.HOSTS_LOST), None):
         start = "The" if found else "But the"
-        found.append(f"{start} hosts that a restore has lost are cut off: {first_few([*lost.names('hosts')])}.")
+        found.append(
+            f"{start} hosts that a restore has lost are cut off, unless they have joined again: {first_few([*lost.names('hosts')])}."
+        )
     when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
     return found or [f"Services refuse the stolen leaves{when}."]
 

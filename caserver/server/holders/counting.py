@@ -25,7 +25,7 @@ from caserver.server.holders.contacts import LINGER, ContactRecord
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
-from caserver.server.holders.identity import UNKNOWN, Holder, Kind, read_holder, read_ledger_name
+from caserver.server.holders.identity import CACHED_LEAF, UNKNOWN, Holder, Kind, read_holder, read_ledger_name
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.processes import Processes
@@ -182,16 +182,17 @@ class _Count:
 
     def _note_unannounced(self, batch: HeldBatch) -> None:
         for service, (holder, reporter) in zip(batch.services, map(read_ledger_name, batch.holders), strict=False):
-            if holder not in {"", UNKNOWN.text} and not reporter:
+            if holder and not reporter:
                 key = service, self._merged(holder)
                 self._unannounced[key] = max(batch.index, self._unannounced[key])
 
     def _without_receipt(self, batch: LeafBatch, place: int) -> None:
         service = batch.services[place]
-        holder, reporter = read_ledger_name(batch.holders[place] if isinstance(batch, HeldBatch) else "")
-        if holder in {"", UNKNOWN.text}:
+        name = batch.holders[place] if isinstance(batch, HeldBatch) else ""
+        holder, reporter = read_ledger_name(name)
+        if not holder:
             self._census.has_gaps = True
-            (self._cached if holder else self._nameless)[service, batch.root_id].append(batch)
+            (self._cached if name == CACHED_LEAF else self._nameless)[service, batch.root_id].append(batch)
             return
         times, at = (batch.not_before, batch.not_after), batch.issued_at
         leaf = Receipt(service, batch.serials[place] or 0, batch.root_id, batch.index, *times, holder, "", at, at)

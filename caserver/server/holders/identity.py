@@ -9,7 +9,8 @@ from hashlib import sha256
 
 from msgspec import Struct
 
-from caserver.pki.effect_report import SECRETS_HOLDER
+from caserver.common.holder_names import UNKNOWN_HOLDERS
+from caserver.pki.effect_report import SECRETS_HOLDER, TRANSIENT
 from caserver.server.state.stored.acl import ANONYMOUS_ID, Token
 from caserver.server.state.stored.level_numbers import NAMES_LEVEL
 from caserver.server.state.stored.login import HOST_METHOD
@@ -98,7 +99,7 @@ class Holder(Struct, frozen=True, gc=False, cache_hash=True):
         return " ".join(filter(None, (self.kind, self.account, place)))
 
 
-UNKNOWN = Holder(Kind.OTHER, "unknown holders")  # stands for all who have a leaf without a record
+UNKNOWN = Holder(Kind.OTHER, UNKNOWN_HOLDERS)
 
 
 @lru_cache(maxsize=_CACHED)
@@ -134,6 +135,11 @@ def holder_of(token: Token | None, address: str, level: int = NAMES_LEVEL, name:
 def ledger_name(holder: str, reporter: str) -> str:
     """Return a holder as the ledger has it: after the process that will report, if it has announced one."""
     return f"{_MARK}{reporter} {holder}" if reporter else holder
+
+
+# The ledger name of a cached leaf. Release 0.5.0 must read no holder in it: it would let a later leaf of that holder
+# stand for all earlier ones, and finish a revocation without their readers.
+CACHED_LEAF = ledger_name("", TRANSIENT)
 
 
 def read_ledger_name(name: str) -> tuple[str, str]:

@@ -256,5 +256,6 @@ async def test_no_result_claims_more_than_it_knows_of_a_lost_host(fleet, lost):
     await fleet.run_for(300, step=10)
     done = await fleet.status() | {name: warned[name] for name in ("Warnings", "WarningCodes")}
     assert (
-        "But the hosts that a restore has lost are cut off: cache at " in PLAIN.result(done, Retry()).splitlines()[-1]
+        "But the hosts that a restore has lost are cut off, unless they have joined again: cache at "
+        in PLAIN.result(done, Retry()).splitlines()[-1]
     )

@@ -11,7 +11,7 @@ from itertools import zip_longest
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
-from caserver.server.holders.identity import UNKNOWN
+from caserver.server.holders.identity import CACHED_LEAF, UNKNOWN
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import CAState, HeldBatch, LeafBatch
 
@@ -80,7 +80,7 @@ class Losses:
             unnamed = [
                 Leaf.of(service, batch)
                 for service, holder in zip_longest(batch.services, holders)
-                if holder in {None, "", UNKNOWN.text}
+                if holder in {None, "", CACHED_LEAF}
             ]
             self._issued_at |= dict.fromkeys(unnamed, self._loop.lived)
             self.below_level_4.update(unnamed if state.level < HOLDERS_LEVEL else ())

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from caserver.server.holders.identity import UNKNOWN
+from caserver.server.holders.identity import CACHED_LEAF
 from caserver.server.internode.releases import Release
 from caserver.server.node.receipts import Receipts
 from caserver.server.operations.ca import IssuedLeaf
@@ -21,7 +21,7 @@ def record_leaves(world, *services, is_cached=False):
     state, times = log.state, (at - 60, at + 72 * HOUR)
     serials = tuple((state.index << 32) + number for number in range(len(services)))
     given = at, state.ca_epoch, LeafBatch(state.active_root.id, *times, services, serials)
-    log.commit(IssueHeldLeaves(*given, (UNKNOWN.text,) * len(services)) if is_cached else IssueLeaves(*given))
+    log.commit(IssueHeldLeaves(*given, (CACHED_LEAF,) * len(services)) if is_cached else IssueLeaves(*given))
     return [
         IssuedLeaf(serial, "", service, "", *times, state.active_root.id, state.ca_epoch, state.next_index)
         for service, serial in zip(services, serials, strict=True)

@@ -44,7 +44,7 @@ from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, C
 from caserver.server.authority.leaves.csr_limiter import CSRLimiter
 from caserver.server.authority.leaves.serials import SerialRecorder
 from caserver.server.authority.leaves.trial_order import trial_order
-from caserver.server.holders.identity import UNKNOWN
+from caserver.server.holders.identity import CACHED_LEAF
 from caserver.server.operations.ca import DROP_AFTER, LEAVES_MAX, IssuedLeaf, ServiceKey, Terms
 from caserver.server.operations.pods import PodKey
 from caserver.server.operations.request import Failure
@@ -584,5 +584,5 @@ def _fail(requests: Sequence[_Request], error: BaseException) -> None:
 
 
 def _readers(state: CAState) -> str:
-    """Return the holder of a cached leaf in the ledger. After a loss of the records, only this tells it from the leaf of a pod."""
-    return UNKNOWN.text if state.level >= PRESENCE_LEVEL else ""
+    """Return the ledger name of a cached leaf. After a loss of the records, only this tells it from the leaf of a pod."""
+    return CACHED_LEAF if state.level >= PRESENCE_LEVEL else ""

@@ -41,8 +41,8 @@ class Dismissals:
     async def _dismiss(self, request: DismissHolders, attempt: Attempt) -> HoldersDismissed:
         state = attempt.state
         census = await self._census(state, always=True)
-        chosen = _vanished(census) if request.name is None else _named(state, census, request.name)
-        exemption = exemption_of([process for _, process in chosen], self._clock.now().timestamp())
+        meant = _vanished(census) if request.name is None else _named(state, census, request.name)
+        exemption = exemption_of([process for _, process in meant], self._clock.now().timestamp())
         ids = set(exemption.ids)
         # One agent serves several services, and is dismissed with all of them.
         chosen = [each for each in out_of_contact([*census.holdings, *census.nameless]) if each[1].id in ids]
@@ -55,7 +55,7 @@ class Dismissals:
             until = max(
                 max(holding.leaf.not_after, (process.report or holding.leaf).not_after) for holding, process in chosen
             )
-            title = "the vanished machines" if request.name is None else printable(chosen[0][0].name[:_SHOWN_MAX])
+            title = "the vanished machines" if request.name is None else printable(meant[0][0].name[:_SHOWN_MAX])
             command = DismissProcesses(attempt.caller.request_id, epoch_seconds(self._clock), title, exemption, until)
             index = await attempt.commit_once(command)
         return HoldersDismissed(Group.of(in_order(findings.values())), index)

@@ -164,7 +164,7 @@ class LeafBatch(Value, frozen=True, array_like=True, gc=False):  # gc: there may
 class HeldBatch(LeafBatch, frozen=True, array_like=True, gc=False):
     """A batch that names who has asked for each leaf, so that the holders outlast all servers; level 4."""
 
-    holders: tuple[str, ...] = ()  # see ``holders.identity.ledger_name``; empty for a pod, and before 0.6.0 for a cache
+    holders: tuple[str, ...] = ()  # see ``holders.identity.ledger_name``; empty for a pod; also ``CACHED_LEAF``
 
 
 class LeafRecord(Value, frozen=True):

@@ -14,7 +14,7 @@ from caserver.server.operations.revocation import HoldersDismissed
 from caserver.server.operations.table import OPERATIONS
 from caserver.server.state.machine.apply import apply
 from caserver.server.state.machine.sealing import sealed_values
-from caserver.server.state.stored.commands import DeleteToken, IssueHeldLeaves
+from caserver.server.state.stored.commands import DeleteToken, IssueHeldLeaves, IssueLeaves
 from caserver.server.state.stored.results import Refused
 from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.nodes import KEYRING

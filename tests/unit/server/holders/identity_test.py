@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from caserver.server.holders.identity import UNKNOWN, Holder, Kind, read_holder
+from caserver.server.holders.identity import CACHED_LEAF, UNKNOWN, Holder, Kind, read_holder, read_ledger_name
 
 SUBJECTS = st.lists(st.sampled_from(["on", "at", "of", "user", "/", "\n", ""]) | st.text(max_size=3)).map(" ".join)
 ADDRESSES = ["10.0.0.1", "::1 of at", "user 0", "user 0 of on"]
@@ -46,3 +46,8 @@ def test_subjects_with_the_same_first_word_have_different_owners():
 )
 def test_the_stored_texts_stay(text, holder):
     assert (read_holder(text), holder.text) == (holder, text)
+
+
+def test_a_cached_leaf_has_no_holder_in_the_ledger():
+    """Release 0.5.0 has the same reader, and takes any name for one holder."""
+    assert read_ledger_name(CACHED_LEAF)[0] == ""
