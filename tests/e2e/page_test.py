@@ -366,7 +366,7 @@ def test_a_failing_reload_is_shown_with_its_remedy_until_the_repair(
             (tmp_path / "repaired").touch()
             expect(title).to_have_text(WORKING)
             expect(page.locator("main")).not_to_contain_text("Correct the command")
-            expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 confirmed")
+            expect(page.get_by_role("region", name="Hosts")).to_contain_text("service-39 current")
     assert (
         run_cli("acl", "host", "delete", "-name=shop-1", f"-http-addr={node.url}", f"-token={MANAGEMENT}").returncode
         == 0
@@ -507,7 +507,7 @@ def test_a_revocation_shows_its_steps_and_blockers_until_the_leader_has_finished
 
             page.route("**/v1/operator/upgrade*", at_level_4)
             expect(title).to_have_text("Finish the revocation")
-            expect(first.get_by_role("rowheader")).to_have_text("service-39on host shop-1")
+            expect(first.get_by_role("rowheader")).to_contain_text("service-39on host shop-1ID ")
             page.unroute_all(behavior="wait")
 
             node.put(f"{REVOKE}?hold", token=MANAGEMENT).json()
