@@ -180,7 +180,8 @@ class Operator:
             is_all = not result["Unknown"] and {each["Holder"] for each in result["Behind"]} == {*lost}
             return "a holder that a restore has lost cannot be dismissed below level 5" if is_all else ""
         readers = unknown_readers(result)
-        if len(result["Behind"]) > len(readers) or not (result["Unknown"] or readers):
+        others = [each for each in result["Behind"] if not (each.get("IsSkipped") or each in readers)]
+        if others or not (result["Unknown"] or readers):
             return ""
         return "; ".join(self._causes(result["RootIDs"]))
 
