@@ -250,7 +250,7 @@ def test_the_folder_of_another_server_is_refused(reader: Reader, site: Site) -> 
 
 
 def test_a_second_service_needs_an_update_of_the_host(reader: Reader, site: Site) -> None:
-    web, install = site["web"], "caserver install -service=db -out=/srv/db"
+    web, install = site["web"], "caserver install -service=db -out=/srv/db -self-reload"
     code, printed = reader.attempt("admin", f"caserver invite -service=db | ssh {web.address} {install} -join-file=-")
     assert (code, "does not allow web" in printed) == (1, True)
     assert not web.path("/srv/db/cert.pem").is_symlink()
