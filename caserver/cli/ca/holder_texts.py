@@ -48,10 +48,9 @@ class HolderPrinter:
         """
         if told and told.has_exactly(holders, total):
             return []
-        others = [holder for holder in holders if not holder.get("IsVanished")]
-        group: HolderGroup = {"Named": others, "Total": total, "Vanished": max(vanished, len(holders) - len(others))}
+        group = counting_vanished(holders, total, vanished)
         told = told or Told()
-        advised = [holder for holder in others if not (told.has_remedy(holder) or holder.get("IsSkippable"))]
+        advised = [holder for holder in group["Named"] if not (told.has_remedy(holder) or holder.get("IsSkippable"))]
         found = paragraphs(group, advised=advised)
         return [_TITLES[title], *found] if found else []
 
@@ -138,6 +137,12 @@ def merged(*groups: HolderGroup | None) -> HolderGroup:
 def group_of(holders: Sequence[Straggler]) -> HolderGroup:
     """Return these holders as a group."""
     return {"Total": len(holders), "Vanished": 0, "Named": [*holders]}
+
+
+def counting_vanished(holders: Sequence[Straggler], total: int, vanished: int) -> HolderGroup:
+    """Return these holders as a group in which vanished machines are only counted."""
+    named = [holder for holder in holders if not holder.get("IsVanished")]
+    return {"Named": named, "Total": total, "Vanished": max(vanished, len(holders) - len(named))}
 
 
 def left_out(title: str, *groups: HolderGroup | None, told: Told | None = None) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from caserver.cli.ca.holder_texts import ROWS_MAX, HolderPrinter, remedies, vanished_advice
+from caserver.cli.ca.holder_texts import ROWS_MAX, HolderPrinter, counting_vanished, remedies, vanished_advice
 from caserver.cli.ca.told import Told
 from caserver.cli.printers.output import table
 from caserver.health.holders import vanished_text
@@ -25,9 +25,7 @@ class FrozenHolderPrinter(HolderPrinter):
         self, holders: Sequence[Straggler], total: int, title: str, *, vanished: int = 0, told: Told | None = None
     ) -> list[str]:
         """Scripts may read the rows of a blocked command, so they are printed even if they were ``told``."""
-        named = [holder for holder in holders if not holder.get("IsVanished")]
-        group: HolderGroup = {"Named": named, "Total": total, "Vanished": max(vanished, len(holders) - len(named))}
-        return _paragraphs(group, title, "Last contact", told or Told())
+        return _paragraphs(counting_vanished(holders, total, vanished), title, "Last contact", told or Told())
 
     def left_behind(
         self,

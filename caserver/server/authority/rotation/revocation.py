@@ -102,7 +102,7 @@ _log = structlog.get_logger("caserver.authority.revocation")
 
 
 class _Intent(Struct, frozen=True):
-    """What a request would store before its first step."""
+    """The commands that a request stores before its first step, and the state before them."""
 
     before: CAState
     beginning: BeginRevocation | None  # None if the request continues a revocation
