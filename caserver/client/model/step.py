@@ -119,17 +119,18 @@ def begin(
     *,
     wanted: str = "",
     renew: bool = False,
+    once: bool = False,
     spreads: bool = True,
 ) -> Memory:
     """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
     found = before or Identities()
     stamps = found.trust.stamps if found.trust else {}
     held = {
-        name: Held.of(leaf, leaves.stored_stamp(leaf, stamps), is_unwanted=renew)
+        name: Held.of(leaf, leaves.stored_stamp(leaf, stamps), is_unwanted=once)
         for name, leaf in {**found.unused, **found.leaves}.items()
     }
     memory = Memory(
-        services={name: Service(waiting=held.get(name), order_by=-inf if renew else inf) for name in services},
+        services={name: Service(waiting=held.get(name), order_by=-inf if renew or once else inf) for name in services},
         wanted=wanted,
         ca=_stored_ca(found, now),
         started_at=None if found.version else now.monotonic,
