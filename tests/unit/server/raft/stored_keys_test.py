@@ -11,7 +11,7 @@ from caserver.server.raft.ports import KeyReport, Seals
 from caserver.server.raft.storage.file_names import JOURNAL_FILE
 from caserver.server.raft.stored_keys import StoredKeys
 from tests.testkit.judges.leaks import leaks
-from tests.testkit.rigs.raftlab import Lab, Node
+from tests.testkit.rigs.raftlab import Lab, Node, Register
 
 OLD_SECRET, NEW_SECRET = b"o" * 32, b"n" * 32
 CHANGING = Keyring([NEW_SECRET, OLD_SECRET])
@@ -213,14 +213,20 @@ def test_a_key_that_came_and_went_between_two_reports_counts_until_the_next_snap
     assert having_old() == set()
 
 
-def test_the_key_of_a_refused_command_counts_before_any_server_reports_it(monkeypatch: pytest.MonkeyPatch) -> None:
+class RefusingRegister(Register):
+    """A state machine that keeps no command."""
+
+    def apply(self, command: bytes) -> int:
+        return 0
+
+
+def test_the_key_of_a_refused_command_counts_before_any_server_reports_it() -> None:
     """The state refuses a piece of a second restore, but the journals keep it."""
-    lab = Lab("ABC")
+    lab = Lab("ABC", machine=RefusingRegister)
     lab.elect("A")
     for node in lab.nodes.values():
         keys_of(node).update()
         node.engine.compaction._seals = Seals(in_command, in_state)
-        monkeypatch.setattr(node.machine, "apply", lambda _: 0)
     lab.run(2.5)
     leader = lab["A"].engine
 
