@@ -86,9 +86,8 @@ class WaitNarrator:
             self._show_holders(progress)
         self._next_line -= seconds
         asks_soon = not self._force and any(holder.get("IsFetchedOnce") for holder in progress.named)
-        for timer in map(
-            escaped, () if asks_soon else (progress.timers or ())[:1]
-        ):  # the longest; others delay nothing
+        timers = () if asks_soon else progress.timers or ()
+        for timer in map(escaped, timers[:1]):  # the longest; the others delay nothing
             if _is_news(timer) and (progress.step, timer["Cause"]) not in self._timers:
                 self._timers.add((progress.step, timer["Cause"]))
                 self._tell(f"Waiting up to {timer['Seconds']} s: {timer['Text']}.")
