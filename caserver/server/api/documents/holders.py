@@ -196,11 +196,11 @@ class StateCounts(Document, frozen=True):
             *evidence.away,
             *(each for each in evidence.unverified if each.is_fetched_once),
         )
+        by_state = {state: list[FullFinding]() for state in reversed(HolderState)}
+        for finding in listed:
+            by_state[finding.state].append(finding)
         states = {
-            (each.service, each.holder, each.host_id): state
-            for state in reversed(HolderState)
-            for each in listed
-            if each.state is state
+            (each.service, each.holder, each.host_id): state for state, found in by_state.items() for each in found
         }
         counts = Counter(states.values())
         behind = {(each.service, each.holder, each.host_id) for each in evidence.behind}
