@@ -153,10 +153,9 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
     evidence = replace(evidence)  # the surveyor keeps its own
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
-    working = [finding for finding in evidence.behind if keeps_working(found, finding)]
-    awaited = [
-        finding for finding in evidence.behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED
-    ]
+    behind = evidence.behind
+    working = [finding for finding in found.risks if keeps_working(found, finding)]
+    awaited = [finding for finding in behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED]
     unverified = Group.of(evidence.unverified)
     risks = reload_risks(state, unverified.named, timing.now)
     return Holders(
@@ -164,7 +163,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
         written=evidence.written,
         unable=evidence.unable,
         unable_partners=unable_partners(state, evidence.findings),
-        holders_behind=len(evidence.behind),
+        holders_behind=len(behind),
         moving=evidence.moving,
         failing=len(found.failing),
         at_risk=len(found.at_risk),
