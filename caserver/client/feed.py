@@ -102,7 +102,7 @@ class Feed:
         reporter: Reporter | None = None,
         classical: Collection[str] = (),
         spreads: bool = True,
-        once: bool = False,
+        reorder: bool = False,
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
@@ -111,8 +111,8 @@ class Feed:
         ``reporter`` learns each change, and ends with the feed. A service that is given by its SPIFFE ID goes by its name,
         and gets no leaf from servers of another trust domain or datacenter. ``classical`` names services whose keystore
         cannot hold an ML-DSA key; they get P-256 keys, whatever their grant says. Without ``spreads``, it ignores the
-        reissue window, and orders as fast as its share of the signing limit allows. ``once`` is for a single run:
-        it renews, and takes the new leaves even if this host's clock is behind, because it cannot wait for that clock.
+        reissue window, and orders as fast as its share of the signing limit allows. ``reorder`` is like ``renew``, but a
+        leaf that works stays in use until the clock of this host accepts the new one.
         """
         self._given = {service_name(each): each for each in services}
         self._servers, self._step = servers, step
@@ -120,7 +120,9 @@ class Feed:
         self._holder, self._reporter = {"holder": holder} if holder else {}, reporter
         self._clock, self._entropy = clock or servers.runtime.clock, entropy or servers.runtime.entropy
         self._checked_at = now = self._now()
-        self._memory = begin(self._given, start_with, now, wanted=trust_domain, renew=renew, once=once, spreads=spreads)
+        self._memory = begin(
+            self._given, start_with, now, wanted=trust_domain, renew=renew, reorder=reorder, spreads=spreads
+        )
         self.identities = self._memory.identities  # the newest snapshot
         self._untimely = False  # a clock rejects a leaf, and the log has said so
         self._asked_grants: RootsAnswer | None = None  # the last answer after which they were asked for

@@ -40,7 +40,7 @@ class Held(Struct, frozen=True):
     presented: Leaf  # with the chain for the service
     stamp: Stamp
     issuer: str  # the ID of its key
-    is_unwanted: bool = False  # by a single run, which cannot wait until the host's clock accepts the new leaf
+    is_unwanted: bool = False  # the user has asked for a new leaf, and may not wait until the host's clock accepts it
     is_trusted: bool = False  # it leads to a root of the trust bundle
     is_listed: bool = False  # and to one that the servers list
     basis: tuple[Leaf, Anchors] | None = None  # of that judgement; each step would otherwise verify signatures

@@ -119,18 +119,19 @@ def begin(
     *,
     wanted: str = "",
     renew: bool = False,
-    once: bool = False,
+    reorder: bool = False,
     spreads: bool = True,
 ) -> Memory:
     """Return the first memory. ``before`` are the identities before a reload, or with version 0 those of a former process."""
     found = before or Identities()
     stamps = found.trust.stamps if found.trust else {}
     held = {
-        name: Held.of(leaf, leaves.stored_stamp(leaf, stamps), is_unwanted=once)
+        name: Held.of(leaf, leaves.stored_stamp(leaf, stamps), is_unwanted=renew)
         for name, leaf in {**found.unused, **found.leaves}.items()
     }
+    order_by = -inf if renew or reorder else inf
     memory = Memory(
-        services={name: Service(waiting=held.get(name), order_by=-inf if renew or once else inf) for name in services},
+        services={name: Service(waiting=held.get(name), order_by=order_by) for name in services},
         wanted=wanted,
         ca=_stored_ca(found, now),
         started_at=None if found.version else now.monotonic,

@@ -454,14 +454,14 @@ class Agent:
             before=self._reporter if self._feed else None,
             judge=None if once else self._effects.verdict,
         )
-        renew = settings.ephemeral and self._feed is None  # a former process may have released its leaves
-        renew = renew or any(each in access.inherited for each in leaf_hashes(start_with))
+        reorder = settings.ephemeral and self._feed is None  # a former process may have released its leaves
+        reorder = reorder or any(each in access.inherited for each in leaf_hashes(start_with))
         self._feed = self._machine.feed(
             self._ca,
             services,
             start_with=start_with,
-            renew=renew,
-            once=once,
+            renew=once,
+            reorder=reorder,
             trust_domain=settings.trust_domain,
             holder=settings.holder,
             reporter=self._reporter,

@@ -189,8 +189,8 @@ def test_a_host_that_is_behind_reports_a_leaf_that_has_expired_for_the_servers()
 
 
 @pytest.mark.parametrize(("clocks", "is_taken"), [({"host": -HOUR}, True), ({"follower": YEAR, "leader": YEAR}, False)])
-def test_a_single_run_believes_the_servers_unless_they_reject_the_present_leaf(clocks, is_taken):
-    client = Client().restart(once=True).after(DAY, **clocks)
+def test_a_renewal_on_request_believes_the_servers_unless_they_reject_the_present_leaf(clocks, is_taken):
+    client = Client().restart(renew=True).after(DAY, **clocks)
     before = client.leaf
 
     assert client.due_in == 0
@@ -199,7 +199,7 @@ def test_a_single_run_believes_the_servers_unless_they_reject_the_present_leaf(c
 
 @pytest.mark.parametrize("clocks", [{"host": -HOUR}, {"follower": HOUR, "leader": HOUR}])
 def test_a_host_that_joins_again_keeps_its_leaf_until_its_programs_accept_the_new_one(clocks):
-    client = Client().restart(renew=True).after(DAY, **clocks)
+    client = Client().restart(reorder=True).after(DAY, **clocks)
     before = client.leaf
 
     assert client.due_in == 0
