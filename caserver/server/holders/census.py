@@ -74,7 +74,6 @@ class Census(Doubts):
     hosts: dict[str, LastSeen] = field(default_factory=dict)  # by ID; without hosts of which nothing is known
     coverage: Coverage = field(default_factory=Coverage)
     presence_lasts: float = inf  # seconds until time alone may change the presence of a holder
-    linked_calls: list[LostCall] = field(default_factory=list)  # of lost hosts that have just joined again
     number: int = 0  # of the last record that it has read
     receipts: int = 0  # that it has read
 

@@ -61,9 +61,7 @@ def count_holders(
     ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
     """
     calls = lost_hosts.latest_calls(contacts) if state.restored_index else []
-    rejoined = lost_hosts.rejoined(state, calls)
-    census.linked_calls = lost_hosts.newly_linked(calls, rejoined)
-    count = _Count(census, state, now, rejoined)
+    count = _Count(census, state, now, lost_hosts.rejoined(state, calls))
     yield from count.read_receipts(receipts, heard)
     yield from count.read_ledger(complete)
     yield from count.read_stranded()

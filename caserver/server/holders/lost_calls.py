@@ -20,7 +20,15 @@ from caserver.pki.key_marks import mark_of_key
 from caserver.pki.leaf_proof import ProvenLeaf, proven_leaves
 from caserver.server.holders.contacts import ContactTable, OwnContacts
 from caserver.server.holders.identity import read_holder, read_ledger_name
-from caserver.server.holders.lost_hosts import HOLDER, NOTED_EVERY, LostCall, is_lost, latest_calls, reporter_of
+from caserver.server.holders.lost_hosts import (
+    HOLDER,
+    NOTED_EVERY,
+    LostCall,
+    is_lost,
+    latest_calls,
+    newly_linked,
+    reporter_of,
+)
 from caserver.server.replication.log import Log
 from caserver.server.state.machine.removals import removals_of
 from caserver.server.state.stored.model import HOUR, CAState, HeldBatch
@@ -87,6 +95,12 @@ class LostCalls:
         if self._vouch(leaves, sender.key):
             services = tuple(sorted({leaf.service for leaf in leaves}))
             self._write(replace(sender, services=services, not_after=max(map(_end, leaves)), host_id=host_id))
+
+    def note_joins(self) -> None:
+        """Record as which hosts the lost ones have joined again, because a deletion takes that fact from the state."""
+        state = self._log.state
+        for call in newly_linked(state, latest_calls(self._table)) if state.restored_index else ():
+            self._write(call)
 
     def _servers(self) -> set[str]:
         return {self._log.leadership.node, *self._log.leadership.peers}

@@ -6,7 +6,7 @@ contact. Such a host is no holder and blocks nothing, because it may have been r
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from math import inf
 
 import msgspec
@@ -80,15 +80,19 @@ def rejoined(state: CAState, calls: Collection[LostCall]) -> dict[str, str]:
         if is_lost(state, call.key, call.host_id) and any(each.disk == call.disk for each in host.contacts or ())
     }
     deleted = removals_of(state).hosts
-    found |= {call.host_id: call.successor for call in calls if call.successor in deleted}
+    linked = (call for call in calls if call.successor)
+    found |= {
+        call.host_id: call.successor for call in linked if call.successor in deleted or state.acl.host(call.successor)
+    }
     later = successors(state.acl) if found else {}
     return {former: later.get(new, new) for former, new in found.items()}
 
 
-def newly_linked(calls: Collection[LostCall], present: Mapping[str, str]) -> list[LostCall]:
-    """Return the calls whose records lack their successor, with it. ``present`` is the result of ``rejoined``."""
-    linked = (replace(call, successor=present[call.host_id]) for call in calls if call.host_id in present)
-    return [call for call in linked if call not in calls]
+def newly_linked(state: CAState, calls: Collection[LostCall]) -> list[LostCall]:
+    """Return the calls whose records lack their present successor, with it."""
+    present = rejoined(state, calls)
+    outdated = (call for call in calls if present.get(call.host_id, call.successor) != call.successor)
+    return [replace(call, successor=present[call.host_id]) for call in outdated]
 
 
 def still_calling(state: CAState, calls: Iterable[LostCall], now: int) -> list[LostCall]:

@@ -22,7 +22,6 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.long_work import Steps, at_once, in_turns
 from caserver.health.faults import Fault
 from caserver.pki.effect_report import tag_of_id
-from caserver.server.holders import lost_hosts
 from caserver.server.holders.census import Census
 from caserver.server.holders.contacts import ContactRecord, ContactTable, OwnContacts
 from caserver.server.holders.counting import count_holders
@@ -310,8 +309,7 @@ class Records(ABC):
             contacts=[*self._contacts],
         )
         await in_turns(self._clock, steps)
-        for call in found.linked_calls:
-            self.presence.note_refused(lost_hosts.HOLDER, lost_hosts.reporter_of(call.key), call.text)
+        self.lost_calls.note_joins()  # a server of release 0.5.0 may have taken them
         if state.level < PRESENCE_LEVEL:  # from then on, the state keeps them
             self._keep_cut_off(found)
         return found

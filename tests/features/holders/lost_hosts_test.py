@@ -222,8 +222,8 @@ async def test_only_a_plain_name_of_the_machine_is_shown(fleet, lost, label, sho
     assert [each["Subject"] for each in await warnings(fleet)] == [f"cache at 127.0.0.1{shown}"]
 
 
-@pytest.mark.parametrize("is_clone", [False, True])
-async def test_a_host_that_the_running_cluster_has_dropped_needs_only_its_join(fleet, tmp_path, is_clone):
+async def dropped(fleet, tmp_path):
+    """Return a machine whose host a restore into the running cluster has dropped, and that host."""
     backup = await machines.save(fleet.world)
     late = LateMachine(tmp_path / "late")
     former = await late.join(fleet)
@@ -233,8 +233,38 @@ async def test_a_host_that_the_running_cluster_has_dropped_needs_only_its_join(f
     await late.keep_calling(fleet)
     await fleet.pass_time(QUIET)
     assert (await warnings(fleet), (await fleet.survey())["Blockers"]["Total"]) == ([], 1)
-
     late.is_running = False
+    return late, former
+
+
+async def delete(fleet, host_id):
+    assert (await fleet.world.fetch("DELETE", f"/v1/acl/host/{host_id}", {"X-Consul-Token": MASTER})).status == 200
+
+
+async def test_a_dropped_host_stays_replaced_if_its_successor_is_deleted_right_after_the_join(fleet, tmp_path):
+    late, former = await dropped(fleet, tmp_path)
+
+    await delete(fleet, (await late.use_join_token(fleet.world)).headers["X-Caserver-Host"])
+
+    assert former.id not in json.dumps(await fleet.survey())
+
+
+async def test_a_dropped_host_stays_replaced_if_the_first_of_two_successors_is_deleted(fleet, tmp_path):
+    late, former = await dropped(fleet, tmp_path)
+    first = await late.join(fleet)
+    first.is_running = False
+    await fleet.pass_time(30)
+    await late.join(fleet)
+    await fleet.pass_time(QUIET)
+
+    await delete(fleet, first.id)
+
+    assert former.id not in json.dumps(await fleet.survey())
+
+
+@pytest.mark.parametrize("is_clone", [False, True])
+async def test_a_host_that_the_running_cluster_has_dropped_needs_only_its_join(fleet, tmp_path, is_clone):
+    late, former = await dropped(fleet, tmp_path)
     joining = LateMachine(tmp_path / "clone") if is_clone else late
     if is_clone:
         shutil.copy(late.key_file, joining.key_file)

@@ -27,13 +27,17 @@ class LateMachine:
 
     async def join(self, fleet, join_token="", **settings):
         """Join, get a leaf, and return the agent that reports on it."""
-        self._token_file.write_text(join_token or (await made(fleet.world, self.service))["JoinToken"])
-        answer = await self.log_in(fleet.world)
-        self._token_file.unlink()
+        answer = await self.use_join_token(fleet.world, join_token)
         holder = await fleet.holder(self.service, answer.json()["SecretID"], answer.headers["X-Caserver-Host"])
         agent = await fleet.reporting(holder, **{"configured": (self.service,)} | settings)
         self.leaves = [read_leaf(agent.chain, pkcs8_pem(agent.key))]
         return agent
+
+    async def use_join_token(self, world, join_token=""):
+        self._token_file.write_text(join_token or (await made(world, self.service))["JoinToken"])
+        answer = await self.log_in(world)
+        self._token_file.unlink()
+        return answer
 
     async def log_in(self, world):
         client = Client(ClientSettings(address="{}:{}".format(*world.server.addresses[0])))

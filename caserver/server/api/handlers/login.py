@@ -90,12 +90,15 @@ async def join(node: NodeView, call: Call) -> Reply:
     if given.bearer_token and node.log.state.level >= MACHINES_LEVEL:  # below it, no auth method lets machines join
         request = replace(request, auth_method=given.auth_method, bearer=Secret(given.bearer_token))
     try:
-        return await written_token(node, call, request, secret)
+        reply = await written_token(node, call, request, secret)
     except PermissionDenied as exc:
         if exc.code is ErrorCode.LOGIN_REFUSED and node.receipts.lost_calls.note_refusal(given.proof, call.address):
             refusal = PermissionDenied(f"{exc.detail}; after a restore, an agent may show its {LEAVES}")
             raise refusal.with_code(exc.code, **{SHOW: LEAVES}) from None
         raise
+    if given.join_token or given.bearer_token:
+        node.receipts.lost_calls.note_joins()
+    return reply
 
 
 # Auth methods ---------------------------------------------------------------------------------------------------------
