@@ -233,8 +233,10 @@ class _Judge:
 
     def result(self) -> Evidence:
         """Return the evidence about all holders so far."""
+        blocking = {(finding.service, finding.holder) for _, finding in self._blockers}
         return replace(
             self._evidence,
+            checked=[each for each in self._evidence.checked if (each.service, each.holder) not in blocking],
             findings=in_order(self._findings),
             unverified=in_order(self._unverified),
             cut_off=in_order(self._cut_off),

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from msgspec.structs import astuple, replace
 
 from caserver.health.holder_states import HolderState, state_for
-from caserver.server.holders.identity import Holder, read_holder
+from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, USUAL, Reason
 from caserver.server.state.stored.value import Value
@@ -75,7 +75,7 @@ class FullFinding(Finding, frozen=True, array_like=True):
     @property
     def state(self) -> HolderState:
         """The state that people see."""
-        if self.is_fetched_once:  # also while agents may still reconnect
+        if self.is_fetched_once or self.holder == UNKNOWN.text:  # also while agents may still reconnect
             return HolderState.OFFLINE
         has_failed = bool(self.reason in FAILURES or self.last_failure)
         return state_for(self.reason, self.presence, has_failed=has_failed, is_behind=self.is_behind)

@@ -74,6 +74,7 @@ _JOIN = outside(
     "that to `caserver install` on the machine"
 )
 _BY_HAND = "it was fetched by hand", outside("if a program uses that leaf, fetch it again, together with the roots")
+_OF_PODS = "no server knows who has this leaf, so it may belong to a pod"
 _OF_UNKNOWN = (
     "a server has lost the record of who fetched this leaf",
     outside(
@@ -91,6 +92,8 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
         return _LOST, _JOIN.otherwise(dismissal, "only if it is gone for good, or if it is still listed after its join")
     if finding.is_fetched_once:
         return _of_single_fetch(finding)
+    if finding.holder == UNKNOWN.text and not finding.presence:
+        return _OF_PODS, outside("restart the pods of this service").then(dismissal)
     problem, remedy = _words(finding)
     if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
         return _of_refused_service(finding, host, problem, remedy)

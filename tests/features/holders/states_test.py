@@ -6,9 +6,12 @@ import re
 import pytest
 import pytest_asyncio
 
+from tests.testkit.api.acl_world import put
 from tests.testkit.api.led_fleet import QUIET
+from tests.testkit.api.revoking import read
 from tests.testkit.operator.obeying import Hand, Operator
 from tests.testkit.operator.simulated import simulated
+from tests.testkit.rigs.receipts import record_leaves
 
 pytestmark = pytest.mark.asyncio
 FORCED = "caserver rotate -force-without-cross-signing"
@@ -172,3 +175,28 @@ async def test_the_released_count_of_awaited_holders_keeps_a_leaf_that_goes_on_w
 
     assert (found["Awaited"], found["AwaitedAway"], found["KeepWorking"]["Total"]) == (1, 1, 1)
     assert "For " not in await place.run("caserver holders")
+
+
+async def test_a_denied_holder_is_not_among_the_checked_current_ones(place):
+    await place.run("caserver services deny web")
+
+    assert (await place.run("caserver holders")).endswith("Holders: 1 current (1 checked), 1 failing.\n")
+
+
+async def test_a_leaf_that_may_belong_to_a_pod_is_never_current(place):
+    record_leaves(place.fleet.world, "tool")
+    await place.wait(QUIET)
+
+    text = await place.run("caserver holders")
+
+    assert rows(text)["unknown holders"] == ("offline", "no")
+    assert "may belong to a pod" in text
+
+
+async def test_a_rotation_does_not_wait_for_unknown_readers_under_two_former_roots(place):
+    for _ in range(2):
+        record_leaves(place.fleet.world, "tool", is_cached=True)
+        read(await put(place.fleet.world, "/v1/connect/ca/rotate"))
+    await place.wait(3 * QUIET)
+
+    assert "Finished" in await place.run("caserver holders -wait")

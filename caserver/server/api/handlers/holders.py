@@ -154,7 +154,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
     files = [each.trust_domain for each in partners_of(state)]  # only a revocation asks whether they were delivered
     add_partners(evidence, state, Goal.of_rotation(state), timing, files)
     behind = evidence.behind
-    working = [finding for finding in found.risks if keeps_working(found, finding)]
+    working = [finding for finding in behind if finding.is_skippable and keeps_working(found, finding)]
     awaited = [finding for finding in behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED]
     unverified = Group.of(evidence.unverified)
     risks = reload_risks(state, unverified.named, timing.now)
