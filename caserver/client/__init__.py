@@ -7,7 +7,7 @@ Begin with ``client`` for single requests, or with ``identity`` for a service.
 * ``connection``: HTTP connections and their reuse.
   ``tunnel``: when ``HTTPS_PROXY`` is used.
 * ``failures``: the exceptions. ``connect_errors``: why a connection failed. ``refusals``: recognizes an unknown token.
-  ``list_results``: the error of one leaf among several.
+  ``list_results``: the error of one leaf among several. ``signed_leaves``: reads the answer to an order.
 * ``servers``: chooses a server, and fails over. ``server_order``: in which order.
   ``authorities``: learns new CAs of HTTPS.
 * ``login``: gets and renews short-lived tokens. ``host_proofs``: logs a host in, also with a wrong clock.

@@ -15,14 +15,12 @@ from math import inf
 from urllib.parse import urlencode
 
 import msgspec
-from msgspec import field
 
 from caserver.client.bundles import fetch_bundles, token_of
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
 from caserver.client.failed_orders import Cause, FailedOrders, cause_of
 from caserver.client.grants import Grant, fetch_grants
-from caserver.client.leaf import Identities, Leaf, read_leaf
-from caserver.client.list_results import ListResult
+from caserver.client.leaf import Identities, Leaf
 from caserver.client.model.answer import RootsAnswer, read_roots
 from caserver.client.model.bundles import refusal
 from caserver.client.model.clocks import Now
@@ -43,6 +41,7 @@ from caserver.client.model.step import (
 )
 from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
+from caserver.client.signed_leaves import SignResult, read_results
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, Entropy
 from caserver.common.key_types import PrivateKey
@@ -52,7 +51,6 @@ from caserver.common.text.values import is_spiffe_id
 from caserver.errors import InvalidRequest
 from caserver.pki.csr import make_csr
 from caserver.pki.effect_report import REPORTER
-from caserver.pki.keys import pkcs8_pem
 from caserver.pki.post_quantum.parameters import SETS, type_and_bits
 from caserver.pki.spiffe import ServiceID, service_in, service_name
 
@@ -74,13 +72,6 @@ _RETRY = (1.0, 5.0)  # seconds until the first and the last repetition of a fail
 _REFUSED_RETRY = (2.0, 60.0)  # the same for bundles, while the token lacks a permission
 
 _log = logging.getLogger("caserver.client")
-
-
-class _Signed(ListResult, frozen=True):
-    """Answer to one CSR: a leaf, or an error."""
-
-    chain_pem: str = field(name="CertPEM", default="")
-    revision: str = field(name="Revision", default="")
 
 
 class Feed:
@@ -106,13 +97,13 @@ class Feed:
     ) -> None:
         """Start the threads. ``start_with`` are identities of an earlier time; those of other services are left out.
 
-        With ``renew``, their leaves are due at once. With ``trust_domain``, only servers of that trust domain are used, also
-        if the earlier identities have another one. ``holder`` names this client in plans, in place of its address.
+        With ``renew`` or ``reorder``, their leaves are due at once; ``reorder`` keeps a working leaf until this host's clock
+        accepts the new one. With ``trust_domain``, only servers of that trust domain are used, also if the earlier
+        identities have another one. ``holder`` names this client in plans, in place of its address.
         ``reporter`` learns each change, and ends with the feed. A service that is given by its SPIFFE ID goes by its name,
         and gets no leaf from servers of another trust domain or datacenter. ``classical`` names services whose keystore
         cannot hold an ML-DSA key; they get P-256 keys, whatever their grant says. Without ``spreads``, it ignores the
-        reissue window, and orders as fast as its share of the signing limit allows. ``reorder`` is like ``renew``, but a
-        leaf that works stays in use until the clock of this host accepts the new one.
+        reissue window, and orders as fast as its share of the signing limit allows.
         """
         self._given = {service_name(each): each for each in services}
         self._servers, self._step = servers, step
@@ -442,7 +433,7 @@ class Feed:
             private_keys = {each: self._entropy.private_key(*type_and_bits(types.get(each, ""))) for each in services}
             csrs = [make_csr(key, _spiffe_id(roots, service)) for service, key in private_keys.items()]
             answer = self._servers.call("PUT", path, body=msgspec.json.encode({"CSRs": csrs}))
-            results = _read_signed(answer, len(csrs))
+            results = read_results(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
             problems = dict.fromkeys(services, str(exc))
@@ -465,13 +456,15 @@ class Feed:
         """Return the problem of each service whose given SPIFFE ID these servers do not issue."""
         return {each: text for each in services if (text := _id_problem(self._given[each], roots))}
 
-    def _receive(self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[_Signed]) -> bool:
+    def _receive(
+        self, asked: RootsAnswer, private_keys: Mapping[str, PrivateKey], results: Sequence[SignResult]
+    ) -> bool:
         """Take the leaves that are as ordered; return whether there is any."""
         new, problems = dict[str, Leaf](), dict[str, str]()
         causes = dict[str, Cause]()
         for (service, key), result in zip(private_keys.items(), results, strict=True):
             try:
-                new[service] = _checked(result, key, _spiffe_id(asked, service))
+                new[service] = result.leaf(key, _spiffe_id(asked, service))
             except ValueError as exc:
                 problems[service] = str(exc)
                 self._servers.note_refusal(result.refusal)
@@ -580,22 +573,3 @@ def _id_problem(given: str, roots: RootsAnswer) -> str:
 
 def _spiffe_id(roots: RootsAnswer, service: str) -> str:
     return ServiceID(roots.trust_domain, roots.datacenter, service).uri
-
-
-def _checked(result: _Signed, key: PrivateKey, spiffe_id: str) -> Leaf:
-    if result.error:
-        raise ValueError(result.error)
-    leaf = read_leaf(result.chain_pem, pkcs8_pem(key))
-    if leaf.spiffe_id != spiffe_id:
-        raise ValueError(f"the server signed a leaf for {leaf.spiffe_id}")
-    return leaf
-
-
-def _read_signed(answer: Answer, count: int) -> list[_Signed]:
-    try:
-        results = msgspec.json.decode(answer.body, type=list[_Signed])
-    except ValueError as exc:
-        raise ClientError("the server answered something else than leaves") from exc
-    if len(results) != count:
-        raise ClientError(f"the server answered {len(results)} leaves for {count} CSRs")
-    return results
