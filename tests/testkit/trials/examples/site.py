@@ -64,7 +64,7 @@ STOLEN = "stolen-1"
 PARTNER = "eu.example.org"
 PASSWORD_LOGIN = f"psql -At -c 'SELECT user' 'host={GRANTED} dbname=web user=person password=secret'"
 _DOMAIN = "us.example.org"
-_FILES = 'workload "{0}" {{\n  directory = "/run/caserver/{0}"\n}}\n'
+_FILES = 'workload "{0}" {{\n  directory = "/run/caserver/{0}"\n  self_reload = true\n}}\n'
 # The http block of an nginx that also serves a web site. Its sessions outlast a reload.
 _NGINX_HTTP = "ssl_protocols TLSv1.2 TLSv1.3;\nssl_session_cache shared:all:1m;\nssl_session_ticket_key ticket.key;\n"
 # The application limits a header to 8 KiB, and repeats those that name the client.
