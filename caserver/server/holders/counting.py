@@ -30,7 +30,7 @@ from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.processes import Processes
 from caserver.server.holders.receipt import Receipt
-from caserver.server.holders.reported import Goal, LostReport, Note, Reported, note_of, secret_of
+from caserver.server.holders.reported import Goal, KnownRoots, LostReport, Note, Reported, note_of, secret_of
 from caserver.server.state.machine.ledger import hour_is_over
 from caserver.server.state.stored.level_numbers import HOLDERS_LEVEL
 from caserver.server.state.stored.model import HOUR, TAKEN_OVER, CAState, HeldBatch, LeafBatch
@@ -84,6 +84,7 @@ class _Count:
         self._census, self._state, self._now = census, state, now
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
+        self._roots = KnownRoots(state)
         self._renamed = successors(state.acl) | rejoined
         self._processes = Processes(state, census.coverage, self._renamed, now, census.records_began_at)
         self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
@@ -373,7 +374,8 @@ class _Count:
             return False
         if with_leaves is None or holder.keeps_secrets:  # a Secret keeps its leaf when its signer gets another token
             return True
-        return note_of(report) == Note.NO_LEAF or (report.service, holder.owner) in with_leaves
+        is_unrecorded = note_of(report) == Note.NO_LEAF or self._roots.has_lost(report.path[:1])
+        return is_unrecorded or (report.service, holder.owner) in with_leaves
 
     def _since_first_order(self, report: Reported, holder: Holder) -> Reported:
         """Date a reporter back to its first order, so that it does not pass for the successor of an agent that ran beside it."""

@@ -26,7 +26,7 @@ from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, HANDOVER, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
-from caserver.server.holders.reported import GRACE, Goal, Note, Reported, RevocationStep, note_of, secret_of
+from caserver.server.holders.reported import GRACE, Goal, KnownRoots, Note, Reported, RevocationStep, note_of, secret_of
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.federation import Partner
@@ -217,8 +217,7 @@ class _Judge:
         self._is_ahead = not going or goal.active in map(tag_of_id, going)  # the rotation has yet to come
         self._may_reconnect = census.coverage.known_in > 0
         self._past = frozenset(map(tag_of_id, withdrawn_ids(state).difference(going)))
-        known = withdrawn_ids(state).union(root.id for root in state.roots)
-        self._known = frozenset(map(tag_of_id, known)) if state.restored_index else None
+        self._roots = KnownRoots(state)
         self._evidence = Evidence(has_unseen=census.has_gaps)
         self._findings: _Found = []
         self._unverified: _Found = [
@@ -394,7 +393,7 @@ class _Judge:
         return self._behind(holding, process, _silence_of(process))
 
     def _has_lost_root(self, report: Reported) -> bool:
-        return self._known is not None and not report.is_last and not self._known.issuperset(report.roots)
+        return not report.is_last and self._roots.has_lost(report.roots)
 
     def _is_in_time(self, lacking: RevocationStep, at: int = 0, *, delay: int = 0) -> bool:
         """Return whether a healthy holder may lack a step now, or ``at`` a later time.

@@ -180,6 +180,18 @@ class RevocationStep(StrEnum):
     WITHDRAW = "withdraw"  # and out of their trust bundles
 
 
+class KnownRoots:
+    """The roots that a cluster has, or has withdrawn."""
+
+    def __init__(self, state: CAState) -> None:
+        known = withdrawn_ids(state).union(root.id for root in state.roots)
+        self._tags = frozenset(map(tag_of_id, known)) if state.restored_index else None
+
+    def has_lost(self, tags: Collection[str]) -> bool:
+        """Return whether a restore may have lost one of these roots. No ledger has the leaves of such a root."""
+        return self._tags is not None and not self._tags.issuperset(tags)
+
+
 class Goal(Struct, frozen=True):
     """The identity that every holder should have in effect now. Roots are named by their tags."""
 
