@@ -109,7 +109,9 @@ class Revocations:
         """Run the command; ClientError if it fails, or the operator interrupts it. ``heard`` gets each answer."""
         world, began, failures = self._world, self._world.loop.lived, 0
         settle = None if world.cluster.takes_reports else SPREAD + SETTLE  # as the manual says
-        only_reads = self.is_unattended and self.leader_goes_on and not force  # as on the page
+        only_reads = (
+            self.is_unattended and self.leader_goes_on and not (force or "skip-away" in flags)
+        )  # as on the page
         key = new_idempotency_key()
         self._begin(flags, force=force)
 
