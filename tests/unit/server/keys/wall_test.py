@@ -73,7 +73,7 @@ EXPORTERS = {
     "server.authority.post_quantum.chains:TrialChains._below_active_root": "the key of an expired leaf, for a trial",
     "server.authority.post_quantum.chains:TrialChains._below_stand_in": "the same, but never the key of the stand-in",
     "pki.post_quantum.library:_identity": "a constant key, for a handshake in memory",
-    "client.feed:_checked": "the key of a leaf, which the service has made itself",
+    "client.signed_leaves:SignResult.leaf": "the key of a leaf, which the service has made itself",
     "client.host_keys:new_key": "the key of a host, for its file",
     "client.host_keys:plain_key": "the key of a host, for its file",
     "client.host_keys:_is_host_key": "compares the key of a host with its file, and returns only the verdict",
