@@ -272,6 +272,10 @@ class NoteCode(StrEnum):
     NAME_BARS_RETURN = "NameBarsReturn", "names"
     ROOT_VANISHES = "RootVanishes"
     HOST_VANISHES = "HostVanishes"
+    DENIALS_RETURN = "DenialsReturn", "services"
+    BACKUP_OF_OTHER_DATACENTER = "BackupOfOtherDatacenter", "saved present"
+    RESTORED_CA_CANNOT_SIGN = "RestoredCACannotSign", "reason"
+    RESTORED_CA_UNTRIED = "RestoredCAUntried", "reason"
 
     # Servers, their settings and their secret.
     FINISH_UPGRADE = "FinishUpgrade", "level"

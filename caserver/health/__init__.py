@@ -5,7 +5,7 @@
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
   ``consequences``: the causes of findings. ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.
-  ``signing``: whether each server has tried to sign.
+  ``signing``: whether each server has tried to sign. ``shared_settings``: whether their settings agree.
 * ``reported``: collects the faults of all servers. ``former_reported``: the same beside an older server.
   ``fault_checks``: makes a finding of each.
 * ``chains``: whether services accept new leaves. ``holders``: who is behind or failing.

@@ -77,6 +77,17 @@ CODES = READY_CODES | {
             "give all servers the datacenter that your services expect in SPIFFE IDs, and restart the changed servers one at a time"
         ),
     ),
+    "DatacenterChanged": Code(
+        "The servers have started with another `datacenter`, so new leaves have other SPIFFE IDs. The warning ends after one "
+        "`LeafCertTTL`, when no leaf has a former ID.",
+        outside("set the former datacenter on every server and restart them, or change your rules for SPIFFE IDs"),
+        WARNING,
+    ),
+    "SettingsDiffer": Code(
+        "The servers differ in a [setting that must be equal on all](configuration.md#equal-on-all-servers).",
+        outside("give that setting the same value on all servers, and restart the changed servers one at a time"),
+        WARNING,
+    ),
     "VaultTokenLimited": Code(
         "The Vault token [will not last](providers.md#tokens-that-last), for example because it ends with its parent.",
         NEW_VAULT_TOKEN,

@@ -37,6 +37,14 @@ TOO_OLD = Gap("a server runs release 0.3.0 or older", "TooOld")
 NO_ACL_READ = Gap("the token lacks acl:read", "NoACLRead")
 
 
+class SharedValue(NamedTuple):
+    """The value of one server for a setting that must be equal on all."""
+
+    key: str
+    value: str
+    harm: str  # of a difference
+
+
 class Condition(NamedTuple):
     """One server by its own account, with the results of its trials."""
 
@@ -51,7 +59,8 @@ class Condition(NamedTuple):
     is_complete: bool = True  # release 0.5.0 tells most faults only in the released routes
     blocked_paths: tuple[str, ...] = ()  # http_config.block_endpoints
     write_from: tuple[str, ...] = ()  # http_config.allow_write_http_from
-    datacenter: str = ""  # release 0.5.0 does not tell it
+    shared: tuple[SharedValue, ...] = ()  # release 0.5.0 tells none
+    former_datacenter: str = ""  # while leaves from before a change of its datacenter can be valid
 
 
 class ManagementToken(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
 
@@ -12,6 +11,7 @@ from caserver.health.facts import Facts
 from caserver.health.fault_checks import CA, HERE, check_fault, plain_among_sealed
 from caserver.health.faults import Fault
 from caserver.health.holders import revocation_remedy
+from caserver.health.shared_settings import setting_faults
 from caserver.pki.checks import SKEW_MAX, Check
 
 CONDITIONS_LEVEL = 5  # from this cluster level on, servers ask each other for their conditions
@@ -24,7 +24,7 @@ def check_reported(facts: Facts) -> list[Check]:
         (_of_ca, _of_this_server) if _are_complete(facts) else (former_reported.of_ca, former_reported.of_this_server)
     )
     of_ca, of_this_server = (list(rule(facts)) for rule in rules)
-    of_ca += (check_fault(CA, fault, facts.leader, facts) for fault in (*facts.of_leader, *_datacenters(facts)))
+    of_ca += (check_fault(CA, fault, facts.leader, facts) for fault in (*facts.of_leader, *setting_faults(facts)))
     if facts.conditions:
         of_this_server += (
             check_fault(HERE, fault, facts.conditions[0].server, facts) for fault in _without_leader(facts)
@@ -82,20 +82,6 @@ def _far_from_leader(facts: Facts, leader: str) -> list[Fault]:
 
 def _plain_among_sealed(facts: Facts) -> list[Fault]:
     return plain_among_sealed({condition.server: condition.seals_secret for condition in facts.conditions})
-
-
-def _datacenters(facts: Facts) -> list[Fault]:
-    """The state has no datacenter, so no rule can say which server is wrong."""
-    servers = defaultdict[str, list[str]](list)
-    for condition in facts.conditions:
-        if condition.datacenter:
-            servers[condition.datacenter].append(condition.server)
-    listed = "; ".join(f'"{name}" on {", ".join(sorted(each))}' for name, each in sorted(servers.items()))
-    reason = (
-        f"the servers differ in the setting datacenter ({listed}), so some workload agents may get no leaves, and an "
-        "election can change the SPIFFE IDs"
-    )
-    return [Fault("DatacenterDiffers", reason)] if len(servers) > 1 else []
 
 
 def _without_leader(facts: Facts) -> Iterator[Fault]:

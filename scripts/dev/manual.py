@@ -24,6 +24,7 @@ from caserver.host.workload import known_keys as workload
 from caserver.server.api.routes.table import ROUTES
 from caserver.server.ca_settings.config_reader import SHARED_SETTINGS
 from caserver.server.config import known_keys as server
+from caserver.server.config.comparisons import COMPARISONS, Comparison
 from caserver.server.providers import known_keys as providers
 from caserver.server.providers.vault.settings import AUTH_KINDS, AuthKind, Holds
 from scripts.dev import answer_types
@@ -43,6 +44,7 @@ def tables() -> dict[str, str]:
         "cluster settings": _settings(server.CLUSTER_SETTINGS),
         "HTTP settings": _settings(server.HTTP_SETTINGS),
         "CA settings": _settings(server.CA_SETTINGS),
+        "shared settings": _table(("Setting", "If servers differ"), map(_shared, COMPARISONS.items())),
         "workload agent settings": _settings(workload.AGENT_SETTINGS),
         "workload block settings": _settings(workload.SERVICE_SETTINGS),
         "signer settings": _settings(signer.SETTINGS),
@@ -81,6 +83,11 @@ def _table(heads: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 def _settings(settings: Iterable[Setting]) -> str:
     rows = ((f"`{each.key}`", shown_default(each), each.meaning) for each in settings)
     return _table(("Setting", "Default", "Meaning"), rows)
+
+
+def _shared(row: tuple[str, Comparison]) -> tuple[str, str]:
+    key, comparison = row
+    return f"`{key}`", f"{comparison.harm[0].upper()}{comparison.harm[1:]}."
 
 
 def shown_default(setting: Setting) -> str:

@@ -11,6 +11,7 @@ from caserver.cli.frame.flags import DRY_RUN, Parsed
 from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
 from caserver.cli.printers.results import DRY_RUN_DONE
 from caserver.common.text.fields import ROOT_ID_SHOWN
+from caserver.common.text.quoting import change_text
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Plan, RootChange, SettingChange
@@ -136,9 +137,7 @@ def _changes(plan: Plan) -> list[str]:
 
 
 def _change_row(change: SettingChange) -> Sequence[str]:
-    former = change["From"] or "(none)"
-    wanted = change["To"] or "(none)"
-    text = f"{former} -> {wanted}" if former != wanted else "replaced"
+    text = change_text(change["From"], change["To"])
     return change["Key"], text + (" (back to its default)" if change["Omitted"] else "")
 
 

@@ -365,7 +365,10 @@ def run(parsed: Parsed, environ: Mapping[str, str]) -> None:
     )
     sealing = origin.sealing
     config = _checked(parsed, origin.settings, sealing)
-    copies, beginning, facts = restored_files(parsed, config, origin) if restores else ({}, "", {})
+    datacenter, copies, beginning, facts = (
+        restored_files(parsed, config, origin) if restores else (config.datacenter, {}, "", {})
+    )
+    config = replace(config, datacenter=datacenter)
     try:
         if parsed.switch("add"):
             _add(parsed, environ, config, out)

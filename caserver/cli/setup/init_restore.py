@@ -46,6 +46,15 @@ class Origin(NamedTuple):
     lost_sealing: Sealing | None = None
 
 
+class Beginning(NamedTuple):
+    """What a new cluster takes from its backup."""
+
+    datacenter: str
+    files: dict[str, bytes]  # the copies of the backup and the former secrets, by their paths
+    description: str
+    facts: dict[str, object]  # for JSON
+
+
 class _Former(NamedTuple):
     """The former secrets of the lost cluster."""
 
@@ -82,7 +91,7 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
     ports = {f"ports.{name}": getattr(lost.ports, name) for name in ("http", "https", "server", "forward")}
     settings: dict[str, object] = {
         **{key: port for key, port in ports.items() if port},
-        "datacenter": lost.datacenter,
+        **({"datacenter": lost.datacenter} if lost.names_datacenter else {}),
         "tls.names": list(lost.tls.names) if lost.tls else [],
         "cluster_secret": [secret.reveal() for secret in secrets],
     }
@@ -154,10 +163,22 @@ def _supply(missing: Sequence[str], parsed: Parsed, sources: Mapping[Secret, Pat
     return f"write {secret} into a file, and repeat the command with -{FORMER_FLAG.name}=FILE"
 
 
-def restored_files(
-    parsed: Parsed, config: AgentConfig, origin: Origin
-) -> tuple[dict[str, bytes], str, dict[str, object]]:
-    """Verify the backup; return its copies and the former secrets by their paths, a description, and the facts for JSON."""
+def _datacenter(parsed: Parsed, config: AgentConfig, saved: str) -> str:
+    """Return the datacenter of the new cluster: the given one, or otherwise that of the backup."""
+    if not config.names_datacenter and saved:
+        return saved
+    if saved not in {"", config.datacenter}:
+        complain(
+            f'Warning: the backup is of the datacenter "{saved}", but the servers get "{config.datacenter}", which changes '
+            f"every SPIFFE ID; to keep the IDs, run init again with -datacenter={saved}"
+        )
+    elif SECRET_FLAG.name in parsed.given and not config.names_datacenter:
+        complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
+    return config.datacenter
+
+
+def restored_files(parsed: Parsed, config: AgentConfig, origin: Origin) -> Beginning:
+    """Verify the backup, and return what the new cluster takes from it."""
     path = parsed.text("restore")
     sources = _former_lines(parsed)
     former = _former(sources, origin.lost_sealing)
@@ -184,8 +205,7 @@ def restored_files(
             f"Warning: the servers accept all {len(config.cluster_secrets)} secrets, also a former or stolen one; when "
             "they run, follow `caserver secret` to drop all but the first"
         )
-    if SECRET_FLAG.name in parsed.given and "datacenter" not in parsed.given:
-        complain("Warning: the datacenter is dc1; if the lost cluster had another one, run init again with -datacenter")
+    datacenter = _datacenter(parsed, config, snapshot.datacenter)
     if (root := snapshot.state.active_root) and root.key_name:
         complain(
             f"Warning: the CA signs with the key {printable(root.key_name.label)} in an HSM; give each server "
@@ -203,4 +223,4 @@ def restored_files(
     if former.secrets or former.unopened:
         lines = with_former([*config.cluster_secrets, *former.secrets], former.unopened, config.sealing, UNWRITTEN)
         files[FORMER] = text_of(lines).encode()
-    return files, description, facts
+    return Beginning(datacenter, files, description, facts)

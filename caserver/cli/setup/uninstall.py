@@ -85,7 +85,7 @@ SERVER = PARTS["server"]
 # The files that caserver, or a step of its manual, puts into each directory. Any other file is the operator's, and stays.
 _NAMES = {
     places.DATA: r"(lock|node\.json|raft\.log|snapshot|restore\.snap|cluster_secret|keys\.json|earlier-backups"
-    r"|holders\.log|acl-bootstrap-(secret|reset)|refused_pin|unanswered_login)(\.old|\.8dec811)?(\.new)?",
+    r"|holders\.log|last-start\.json|acl-bootstrap-(secret|reset)|refused_pin|unanswered_login)(\.old|\.8dec811)?(\.new)?",
     places.BACKUPS: r".*\.snap",
     places.LOGS: r"audit\.log([-.]\d+)?(\.gz)?",
     places.CONFIGS: r".*\.(hcl|json)",

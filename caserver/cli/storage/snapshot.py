@@ -188,7 +188,7 @@ RESTORE = Command(
     description="Replace the state of the whole cluster with a backup. This includes roots, configuration, hosts, "
     "tokens and policies. Nothing changes if the backup is damaged or was saved with an unknown cluster secret. If "
     "ACLs are enabled, the command needs a management token.\n\n"
-    "The output names everything that returns or vanishes, and each setting of the CA that changes. "
+    "The output names everything that returns or vanishes, and each setting of the CA that changes. The present credentials for Vault stay if its address and paths are the same. "
     "Distrusted and withdrawn roots, deleted hosts and used join strings do not return. For a new cluster, use `caserver init -restore=FILE`.",
     example="caserver restore -dry-run backup.snap",
     subject=_FILE,

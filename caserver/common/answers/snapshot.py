@@ -12,7 +12,20 @@ class RestoreChange(TypedDict):
     """Effect of a restore on one object."""
 
     Kind: Literal[
-        "auth method", "binding rule", "grant", "host", "join token", "partner", "policy", "root", "setting", "token"
+        "CSR",
+        "auth method",
+        "binding rule",
+        "cleanup",
+        "denial",
+        "grant",
+        "host",
+        "join token",
+        "partner",
+        "policy",
+        "revocation",
+        "root",
+        "setting",
+        "token",
     ]
     ID: str
     Description: str

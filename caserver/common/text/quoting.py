@@ -34,3 +34,8 @@ def without_password(address: str) -> str:
 def first_few(names: list[str], most: int = 10) -> str:
     """Return the first names of a list, and the number of the others."""
     return ", ".join(names[:most]) + (f" and {len(names) - most} more" if names[most:] else "")
+
+
+def change_text(former: str, wanted: str) -> str:
+    """Describe the change of a setting by both values. Two secrets or certificates are shown alike."""
+    return f"{former or '(none)'} -> {wanted or '(none)'}" if former != wanted else "replaced"

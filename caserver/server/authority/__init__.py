@@ -12,7 +12,7 @@ Begin with ``authority``.
 * ``access/``: tokens, logins and hosts. ``machines/``: bars and shutdowns of machines.
 * ``federation/``: partners. ``download``: fetches their bundles and key sets, through redirects and proxies.
 * ``initialization``: the cluster ID, trust domain and first configuration.
-  ``restoration``: restores a backup through the log.
+  ``restoration``: restores a backup through the log. ``restored_ca``: its credentials, settings and trial signature.
 * ``cluster_servers``: adds and removes servers, and transfers leadership. ``upgrade``: raises the cluster level.
 * ``ca_keys``: opens the keys that sign. ``clock_guard``: detects a wrong wall clock.
 * ``key_reach``: tests the key in an HSM on every server.

@@ -54,6 +54,7 @@ from caserver.server.authority.post_quantum.chains import TrialChains
 from caserver.server.authority.post_quantum.libraries import Libraries
 from caserver.server.authority.post_quantum.trials import Trials
 from caserver.server.authority.restoration import Restoration
+from caserver.server.authority.restored_ca import RestoredCA
 from caserver.server.authority.rotation.dismissals import Dismissals
 from caserver.server.authority.rotation.former_roots import FormerRoots, complete_id
 from caserver.server.authority.rotation.intent import AnyChange, check_index
@@ -72,7 +73,7 @@ from caserver.server.authority.upkeep.resealing import Resealing
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.authority.upkeep.validity import validity_faults
 from caserver.server.authority.writes import Write, WriteHandlers
-from caserver.server.ca_settings.comparison import SettingChange, changes, not_in_force
+from caserver.server.ca_settings.comparison import not_in_force
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.census import TakeCensus
 from caserver.server.holders.census_keeper import CensusKeeper
@@ -122,7 +123,7 @@ from caserver.server.providers.ports import Providers
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.acl import ANONYMOUS_ID
-from caserver.server.state.stored.model import CAState, Index, LeafBatch, StoredConfiguration
+from caserver.server.state.stored.model import CAState, Index, LeafBatch
 from caserver.server.state.views.denial import denial
 
 RETRY_MIN, RETRY_MAX = 1.0, 60.0  # seconds between two attempts to start the CA
@@ -159,6 +160,7 @@ class Authority:
         workers: Workers,
         datacenter: str,
         initial: CAConfiguration | None,
+        names_provider: Callable[[], bool],
         gate: Gate,
         tokens: Tokens,
         census: TakeCensus,
@@ -175,6 +177,7 @@ class Authority:
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: this server creates no CA, but serves an existing one.
 
+        ``names_provider`` returns whether the settings name the provider of ``initial``.
         ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
         ``withheld`` learns of each recorded leaf that nobody gets. ``download`` reaches the endpoints of partners.
         The leader stores the lasting facts in ``records``, such as the failures of agents.
@@ -183,6 +186,7 @@ class Authority:
         self._clock = clock
         self._entropy = entropy
         self._initial = initial
+        self._names_provider = names_provider
         self._gate = gate
         self._reach = reach
         self._tokens = tokens
@@ -233,6 +237,7 @@ class Authority:
             guard=self.clock_guard,
             reach=reach,
             trials=trials,
+            try_issuer=self._signing_trials.try_issuer,
             reissued=reissued,
             pod_leaves=pod_leaves,
             clock=clock,
@@ -259,6 +264,7 @@ class Authority:
             tasks=self._tasks, keys=self._keys, reach=reach, clock=clock, entropy=entropy, workers=workers
         )
         self._restoration = Restoration(log, tasks=self._tasks, keys=keys.ids, clock=clock)
+        self.restored_ca = RestoredCA(keys=self._keys, trials=self._signing_trials)
         self._maintenance = Maintenance(
             log,
             tasks=self._tasks,
@@ -464,15 +470,12 @@ class Authority:
         await self._rotation.resume()
         self._keys.issuer(self._log.state)
 
-    def setting_changes(self, former: StoredConfiguration, wanted: StoredConfiguration) -> tuple[SettingChange, ...]:
-        """Compare two stored configurations on any server; Corrupt or CaserverError if one does not open."""
-        return changes(self._keys.configuration(former), self._keys.configuration(wanted))
-
     def _warn_of_differences(self, initial: CAConfiguration | None) -> None:
         configuration = self._log.state.configuration
         if initial is None or configuration is None:
             return
-        if names := not_in_force(initial, self._keys.configuration(configuration.stored)):
+        stored = self._keys.configuration(configuration.stored)
+        if names := not_in_force(initial, stored, names_provider=self._names_provider()):
             _log.warning(
                 f"ca_config: {', '.join(names)}: this server's settings differ from the configuration in force and are "
                 "ignored; change the CA with `caserver config replace`"

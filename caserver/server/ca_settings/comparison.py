@@ -12,7 +12,6 @@ from caserver.common.text.pem import meaning
 from caserver.pki.dns_names import template_of
 from caserver.pki.post_quantum.parameters import CLASSICAL
 from caserver.server.ca_settings.configuration import (
-    DEFAULT_PROVIDER,
     INITIAL_DEFAULTS,
     OWN_ROOT_KEYS,
     CAConfiguration,
@@ -61,11 +60,11 @@ def changes(former: CAConfiguration, wanted: CAConfiguration) -> tuple[SettingCh
     )
 
 
-def not_in_force(file: CAConfiguration, stored: CAConfiguration) -> tuple[str, ...]:
+def not_in_force(file: CAConfiguration, stored: CAConfiguration, *, names_provider: bool) -> tuple[str, ...]:
     """Return the keys that a settings file sets to values that are not in force. Absent keys and defaults do not count."""
     if same_meaning(file, stored):
         return ()
-    if file.provider not in {stored.provider, DEFAULT_PROVIDER}:
+    if names_provider and file.provider != stored.provider:
         return ("ca_provider",)
     differing = {fold(each.key) for each in changes(stored, file)}
     return tuple(

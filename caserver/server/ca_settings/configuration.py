@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -289,13 +289,35 @@ def seal(configuration: CAConfiguration, seals: ConfigurationSeals, nonce: bytes
         secrets = (seals.seal_provider_secrets(configuration.provider, of_provider, nonce=nonce),)
     return StoredConfiguration(
         provider=configuration.provider,
-        given=json.dumps(dict(configuration.given), ensure_ascii=False, separators=(",", ":")),
+        given=_stored_text(configuration.given),
         secrets=secrets,
         effective=configuration.effective,
         root_cert=configuration.root_cert,
         force_without_cross_signing=configuration.force_without_cross_signing,
         key_name=configuration.key_name or msgspec.UNSET,
     )
+
+
+def _stored_text(given: Mapping[str, object]) -> str:
+    return json.dumps(dict(given), ensure_ascii=False, separators=(",", ":"))
+
+
+def with_present_credentials(
+    saved: StoredConfiguration,
+    present: StoredConfiguration,
+    opened: Callable[[StoredConfiguration], CAConfiguration],
+    formats: Formats,
+) -> StoredConfiguration:
+    """Return ``saved`` with the credentials of ``present``, but only for the same address and paths."""
+    if saved.provider != present.provider or saved == present:
+        return saved
+    old, new = opened(saved), opened(present)
+    if old.settings.place != new.settings.place or old.settings.with_credentials_of(new.settings) is None:
+        return saved
+    of_provider = {fold(key) for key in formats[saved.provider].keys}
+    given = {key: value for key, value in old.given.items() if fold(key) not in of_provider}
+    given |= {key: value for key, value in new.given.items() if fold(key) in of_provider}
+    return msgspec.structs.replace(saved, given=_stored_text(given), secrets=present.secrets)
 
 
 def open_stored(stored: StoredConfiguration, seals: ConfigurationSeals, formats: Formats) -> CAConfiguration:

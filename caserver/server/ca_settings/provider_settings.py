@@ -34,8 +34,13 @@ class ProviderSettings(Struct, frozen=True):
 
     @property
     def place(self) -> tuple[object, ...]:
-        """The settings that find root and intermediate; a change renews the intermediate."""
+        """The settings that find root and intermediate; stored credentials belong to them."""
         return self.root_place
+
+    @property
+    def paths(self) -> tuple[object, ...]:
+        """``place`` without the address. Several addresses can lead to the same backend."""
+        return self.place
 
     @property
     def values(self) -> Mapping[str, object]:
@@ -54,4 +59,8 @@ class ProviderSettings(Struct, frozen=True):
 
     def with_credentials_of(self, other: Self) -> Self | None:
         """Return these settings with the credentials of ``other``; None unless that is safe and changes something."""
+        return None
+
+    def at_address_of(self, other: Self) -> Self | None:
+        """Return these paths with the address and the credentials of ``other``; None unless that is another address."""
         return None

@@ -4,6 +4,7 @@ Begin with ``agent_config``.
 
 * ``agent_config``: reads all sections. ``reader``: collects their faults and warnings.
   ``known_keys``: each setting with its default.
+* ``scopes``: whether a setting is local or a fact of the cluster. ``comparisons``: the settings that servers compare.
 * ``consul_keys``: which keys of Consul are ignored or refused. ``former_keys``: the keys of earlier releases.
 * ``servers``: the node name, the peers and the cluster secret. ``seal_settings``: the commands that seal that secret.
 * ``listeners``: ports, Unix sockets and limits of the API. ``addresses``: valid IP addresses and DNS names.

@@ -35,6 +35,11 @@ class ACLSettings(Struct, frozen=True):
     initial_management_sha256: bytes | None = None  # counts only without ``initial_management``
 
     @property
+    def initial(self) -> Secret | bytes | None:
+        """The first management token, or its SHA-256."""
+        return self.initial_management or self.initial_management_sha256
+
+    @property
     def secrets(self) -> tuple[Secret, ...]:
         """Values that must not appear in logs."""
         return tuple(each for each in (self.initial_management, self.agent) if each is not None)

@@ -106,6 +106,7 @@ class AgentConfig(msgspec.Struct, frozen=True):
     snapshot: SnapshotSettings = SnapshotSettings()
     join_existing: bool = False  # like ``rejoin``, but only for an empty data directory
     sealing: Sealing | None = None  # None: the secrets are stored plain
+    names_datacenter: bool = True  # otherwise ``datacenter`` is the default, or that of the last start
 
     @property
     def auto_tls(self) -> bool:
@@ -202,6 +203,7 @@ def _read(reader: ConfigReader, check_ca: CheckCA | None, check_tls: CheckTLS | 
     config = AgentConfig(
         node_name=node_name,
         datacenter=_datacenter(top),
+        names_datacenter=bool(top.raw("datacenter")),
         data_dir=_data_dir(reader, top),
         dev=reader.dev,
         rejoin=rejoin,
@@ -270,11 +272,16 @@ def _warn_of_separate_ca(reader: ConfigReader, datacenter: str) -> None:
         )
 
 
+def is_datacenter(name: str) -> bool:
+    """Return whether a datacenter may have this name."""
+    return _DATACENTER.fullmatch(name) is not None
+
+
 def _datacenter(top: Fields) -> str:
     datacenter = (
         top.text("datacenter") or DEFAULTS["datacenter"]
     ).lower()  # lower case as in Consul: it is part of every identity
-    if not _DATACENTER.fullmatch(datacenter):
+    if not is_datacenter(datacenter):
         top.fault("datacenter", f'"{datacenter}" is not a datacenter name', "use letters, digits, hyphens, underscores")
     return datacenter
 

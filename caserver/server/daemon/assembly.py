@@ -60,7 +60,7 @@ from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
 from caserver.server.keys.token_key import TokenKey
-from caserver.server.node.conditions import Conditions
+from caserver.server.node.conditions import Conditions, Renaming
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -115,6 +115,7 @@ def assemble(
     start_faults: Callable[[], Sequence[Fault]] = tuple,
     try_secret: Callable[[], Awaitable[None]] | None = None,
     key_history: Callable[[], KeyHistory] = KeyHistory,
+    renaming: Renaming | None = None,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
     own_backups: OwnBackups | None = None,
@@ -129,7 +130,7 @@ def assemble(
     ``hop`` reaches the other servers. ``initial`` is the first configuration of a new cluster; with None, this server creates no CA.
     ``secret`` and ``reset`` protect the ACL bootstrap. ``certificate`` returns the validity of the HTTPS certificate,
     ``https_fault`` why its files are not in force, ``start_faults`` why the next start would fail. ``download`` reaches the
-    endpoints of partners.
+    endpoints of partners. ``renaming`` is the latest change of this server's datacenter.
     """
     config, omissions = settings(), Omissions()
 
@@ -224,6 +225,7 @@ def assemble(
         workers=workers,
         datacenter=config.datacenter,
         initial=initial,
+        names_provider=lambda: settings().connect.ca_provider is not None,
         gate=gate,
         tokens=tokens,
         census=receipts.census,
@@ -244,6 +246,8 @@ def assemble(
         key_sets=key_sets,
         leader=lambda: leader,
         settings=settings,
+        creates_token=lambda: tokens.creates_initial,
+        renaming=renaming,
         try_secret=try_secret,
         of_server=lambda: (*health.own_faults(), *of_parts(named=True)),
         of_state=of_state,
@@ -352,8 +356,9 @@ def assemble(
         clock=clock,
         entropy=entropy,
         workers=workers,
+        datacenter=config.datacenter,
         servers=lambda: {name: node.cluster.raft_address(name) for name in log.leadership.servers},
-        compare=authority.setting_changes,
+        ca=authority.restored_ca,
         piece=snapshot_piece,
     )
     requests: Counter[tuple[str, str, int]] = Counter()

@@ -20,7 +20,7 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.common.awaiting import first, shielded, wait_at_most
-from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.common.environment import SystemClock, SystemEntropy, epoch_seconds
 from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, raise_limit
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
@@ -37,6 +37,7 @@ from caserver.server.daemon.backup_guard import Contradicted, own_backups, since
 from caserver.server.daemon.check_process import CheckProcess
 from caserver.server.daemon.endpoints import Endpoints
 from caserver.server.daemon.from_snapshot import begin_from_folder, begin_from_snapshot
+from caserver.server.daemon.last_start import last_start, note_start, with_last_datacenter
 from caserver.server.daemon.machine import (
     RaftLog,
     channel_to_peers,
@@ -169,7 +170,13 @@ class _Agent:
         backups = await own_backups(config, SnapshotKeys(keyring), clock=clock, disk=DetachedWorkers())
         restored = begin_from_folder(config, backups, entropy) or restored
         backups = since_beginning(config.data_dir, backups)
-        config = _with_stored_ca(config)
+        last = last_start(config.data_dir)
+        config = _with_stored_ca(with_last_datacenter(config, last))
+        if config.datacenter != self._first_config.datacenter:
+            _log.warning(
+                f'datacenter: missing, so this server keeps "{config.datacenter}"; write that into its settings, because '
+                f'it would use "{self._first_config.datacenter}" after the loss of its data_dir'
+            )
         self._settings = Reloading(
             config,
             read=self._read,
@@ -186,6 +193,7 @@ class _Agent:
         if trail is not None and restored is not None:
             trail.write("change", operation="RestoreAtStart", **restored)
         log = await start_log(config, stack, keys=RaftKeys(keyring), clock=clock, entropy=entropy)
+        renaming = note_start(config, last, epoch_seconds(clock))  # the log has locked the directory
         channel = None
         if config.peers:
             identity = NodeIdentity(keyring, config.node_name)
@@ -215,6 +223,7 @@ class _Agent:
             start_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
             try_secret=partial(self._sealed.try_now, lambda: self._settings.config),
             key_history=lambda: secrets.history,
+            renaming=renaming,
             trail=trail,
             backup_disk=DetachedWorkers(),
             own_backups=backups,

@@ -21,6 +21,7 @@ from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.remedies import outside
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.daemon.backup_guard import OwnBackups, refuse_used_folder
+from caserver.server.daemon.last_start import LastStart, record
 from caserver.server.daemon.own_secret import SECRET_FILE, keyring_of, known_keyring
 from caserver.server.imports.consul.records import Records
 from caserver.server.imports.consul.takeover import Takeover
@@ -77,11 +78,12 @@ def begin_from_snapshot(
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
             return None
-        meta, saved = snapshot or _read(file, config, keyring)
+        meta, datacenter, saved = snapshot or _read(file, config, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
         state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(TakeoverKeys(keyring)), 0)
         refuse_used_folder(state, backups or {}, SnapshotKeys(keyring))
         names = {config.node_name, *config.peers}
+        record(config.data_dir, LastStart(datacenter or config.datacenter))  # the new cluster continues the old one
         recovery.begin(
             disk, encode_state(state), state.cluster_id, keys=StorageKeys(keyring), node=config.node_name, names=names
         )
@@ -97,20 +99,22 @@ def begin_from_snapshot(
     return fields
 
 
-def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Meta, Callable[[TakeoverKeys], CAState]]:
-    """Verify a snapshot; return its description, and the function that gives its state."""
+def _read(
+    file: Path, config: AgentConfig, keyring: Keyring | None
+) -> tuple[Meta, str, Callable[[TakeoverKeys], CAState]]:
+    """Verify a snapshot; return its description, its datacenter if that is known, and the function that gives its state."""
     records = Records()
     try:
         with open_snapshot(file) as source:
             meta, own = read(source, records.load)
         if not own:
-            return meta, _of_consul(meta, records, config)
+            return meta, config.datacenter, _of_consul(meta, records, config)
         if keyring is None:
             raise InvalidConfig(
                 "-restore needs the secret of the cluster that saved the snapshot: set cluster_secret. "
                 f"A single server had it in the file {SECRET_FILE} in its data_dir"
             )
-        state = verified(meta, own, SnapshotKeys(keyring)).state
+        snapshot = verified(meta, own, SnapshotKeys(keyring))
     except OSError as exc:
         raise InvalidConfig(f"-restore={file}: {exc.strerror}; name a snapshot that this user can read") from exc
     except SecretMissing as exc:
@@ -120,7 +124,7 @@ def _read(file: Path, config: AgentConfig, keyring: Keyring | None) -> tuple[Met
         raise InvalidConfig.like(exc.with_remedy(remedy), f"-restore={file}") from exc
     except InvalidArchive as exc:
         raise InvalidConfig(f"-restore={file}: {exc.detail}") from exc
-    return meta, lambda _: state
+    return meta, snapshot.datacenter, lambda _: snapshot.state
 
 
 def _of_consul(meta: Meta, records: Records, config: AgentConfig) -> Callable[[TakeoverKeys], CAState]:

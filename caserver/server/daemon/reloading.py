@@ -38,7 +38,7 @@ FILES_CHECK = 2.0  # seconds between two looks at the settings after a failed re
 RELOADABLE = frozenset(
     {"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "sealing", "snapshot", "tls"}
 )
-_NOT_SETTINGS = frozenset({"warnings"})
+_NOT_SETTINGS = frozenset({"warnings", "names_datacenter"})
 # Fields whose keys in a file have another name.
 _KEYS = {
     "listen": "client_addr, addresses or unix_sockets",
@@ -224,6 +224,8 @@ class Reloading:
     def _checked(self, fresh: AgentConfig, initialized: bool) -> tuple[AgentConfig, Reloaded, Keyring, Endpoints]:  # noqa: FBT001 - Workers.run takes no keywords
         """Return the next settings, the effect of the reload, the keys and the endpoints. Reads files: on a thread."""
         current = self.config
+        if not fresh.names_datacenter:  # a start would keep it, too
+            fresh = replace(fresh, datacenter=current.datacenter)
         if initialized:  # `connect.enabled` has no effect then, so a change needs no restart
             fresh = replace(fresh, connect=replace(fresh.connect, enabled=current.connect.enabled))
         changed = [each.name for each in fields(fresh) if getattr(fresh, each.name) != getattr(current, each.name)]

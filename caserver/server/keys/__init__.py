@@ -27,7 +27,7 @@ File                  Object                  Holder                What the hol
 ..                    ``JWTSeals``            issuer of JWT-SVIDs   seal and open its keys
 ..                    ``ConfigurationSeals``  settings              the same for an operator's key; read provider tokens
 ``sealed_values``     ``Verifier``            migration             learn whether a value opens
-..                    ``SnapshotKeys``        backups               the same; make and check the seal of a snapshot
+..                    ``SnapshotKeys``        backups               the same; make and check the seals of a snapshot
 ..                    ``Resealer``            authority, init       seal a value again with the current secret
 ..                    ``SecretComparer``      audit trail           learn whether two secrets are equal
 ``token_key``         ``TokenKey``            access control        hash the secret of a token

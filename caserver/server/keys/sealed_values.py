@@ -18,6 +18,7 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import Sealed, secret_purpose
 
 SEAL_PURPOSE = "snapshot"  # of the sealed hash of a snapshot
+DATACENTER_PURPOSE = "snapshot-datacenter"
 
 
 class Verifier(KeyIDs):
@@ -42,6 +43,14 @@ class SnapshotKeys(Verifier):
     def seal_hash(self, state_hash: bytes, *, nonce: bytes) -> Sealed:
         """Return the seal of a snapshot whose state has this SHA-256."""
         return self._keyring.seal(state_hash, purpose=SEAL_PURPOSE, nonce=nonce)
+
+    def seal_datacenter(self, datacenter: str, *, nonce: bytes) -> Sealed:
+        """Seal the datacenter of a snapshot. It is no secret, but an edit would change the SPIFFE IDs of a new cluster."""
+        return self._keyring.seal(datacenter.encode(), purpose=DATACENTER_PURPOSE, nonce=nonce)
+
+    def open_datacenter(self, sealed: Sealed) -> str:
+        """Reverse ``seal_datacenter``; Corrupt if the value was altered."""
+        return self._keyring.open(sealed, purpose=DATACENTER_PURPOSE).decode()
 
     def is_seal_of(self, seal: Sealed, encoded: bytes) -> bool:
         """Return whether a server with the cluster secret saved this state. This prevents a restore of an edited file."""

@@ -1,8 +1,8 @@
 """Snapshot files in Consul's format: a gzipped tar of ``meta.json``, ``state.bin`` and ``SHA256SUMS``.
 
 A stock Consul client can save, inspect and restore them. ``state.bin`` holds our encoded state in records of a type that
-Consul does not have. ``meta.json`` has one more key than Consul's: the ``Seal``, the hash of the state, sealed with the
-cluster secret. A reader checks every size before it reads; ``unpacking`` finds the files for it.
+Consul does not have. ``meta.json`` has two more keys than Consul's, both sealed with the cluster secret: ``Seal`` is the
+hash of the state, and ``SealedDatacenter`` the setting of the server. A reader checks every size before it reads; ``unpacking`` finds the files for it.
 """
 
 from __future__ import annotations
@@ -75,6 +75,7 @@ class Meta(msgspec.Struct, frozen=True, kw_only=True, rename=_go_name):
     configuration_index: int
     size: int  # bytes of state.bin
     seal: Sealed = Sealed(b"")  # Consul's snapshots have none
+    sealed_datacenter: Sealed | msgspec.UnsetType = msgspec.UNSET  # since release 0.6.0
 
     @property
     def saved_at(self) -> int | None:
@@ -113,7 +114,9 @@ class Making:
         """SHA-256 of the encoded state, for the seal."""
         return self._state_hash.digest()
 
-    def finish(self, *, term: int, servers: Iterable[Server], seal: Sealed, now: datetime) -> list[bytes]:
+    def finish(
+        self, *, term: int, servers: Iterable[Server], seal: Sealed, now: datetime, datacenter: Sealed | None = None
+    ) -> list[bytes]:
         """Return the archive in pieces."""
         servers, at = tuple(servers), int(now.timestamp())
         meta = Meta(
@@ -126,6 +129,7 @@ class Making:
             configuration_index=1,
             size=self._size,
             seal=seal,
+            sealed_datacenter=datacenter or msgspec.UNSET,
         )
         described = msgspec.json.encode(meta) + b"\n"
         sums = _sums({META: hashlib.sha256(described).hexdigest(), STATE: self._file_hash.hexdigest()})

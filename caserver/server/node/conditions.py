@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 
+from msgspec import Struct
+
 from caserver.common.awaiting import wait_at_most, within
-from caserver.common.environment import Clock
+from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.health.codes import finding, is_in_ready, is_older, replaced_code
-from caserver.health.facts import Condition
+from caserver.health.facts import Condition, SharedValue
 from caserver.health.faults import Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.comparisons import COMPARISONS, OwnSettings, shared_values
 from caserver.server.node.leader_trial import LeaderTrial
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations import former_health
@@ -23,6 +26,13 @@ from caserver.server.operations.health import ConditionRead, ReadCondition
 from caserver.server.operations.request import PEER_TIMEOUT
 from caserver.server.operations.table import Handlers
 from caserver.server.replication.log import Log
+
+
+class Renaming(Struct, frozen=True):
+    """A start of this server with another datacenter."""
+
+    former: str
+    at: int  # epoch seconds
 
 
 class Conditions:
@@ -36,6 +46,8 @@ class Conditions:
         key_sets: KeySets,
         leader: Callable[[], LeaderClient],
         settings: Callable[[], AgentConfig],
+        creates_token: Callable[[], bool],
+        renaming: Renaming | None,
         try_secret: Callable[[], Awaitable[None]] | None,
         of_server: Callable[[], Iterable[Fault]],
         of_state: Callable[[], Sequence[Fault]],
@@ -47,6 +59,8 @@ class Conditions:
         self._key_sets = key_sets
         self._leader = leader
         self._settings = settings
+        self._creates_token = creates_token
+        self._renaming = renaming
         self._try_secret = try_secret
         self._of_server = of_server
         self.of_state = of_state
@@ -63,6 +77,7 @@ class Conditions:
         elif self._authority.ability.is_due:  # in the second after a start, an election or a change
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         settings = self._settings()
+        shared = shared_values(OwnSettings(settings, self._creates_token()))
         return Condition(
             server=self._log.leadership.node,
             is_leader=self._log.leadership.is_leader,
@@ -74,8 +89,17 @@ class Conditions:
             seals_secret=settings.sealing is not None,
             blocked_paths=settings.http.block_endpoints,
             write_from=tuple(map(str, settings.http.write_from)),
-            datacenter=settings.datacenter,
+            shared=tuple(SharedValue(key, value, COMPARISONS[key].harm) for key, value in shared.items()),
+            former_datacenter=self._former_datacenter(),
         )
+
+    def _former_datacenter(self) -> str:
+        """Return the datacenter before the latest change, as long as leaves with it can be valid."""
+        renaming, configuration = self._renaming, self._log.state.configuration
+        if renaming is None or configuration is None:
+            return ""
+        age = epoch_seconds(self._clock) - renaming.at
+        return renaming.former if 0 <= age < configuration.stored.effective.leaf_ttl else ""
 
     async def of_other(self, server: str, request: ReadCondition) -> Condition | None:
         """Return the condition of another server; None if it does not answer."""

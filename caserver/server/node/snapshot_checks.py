@@ -41,6 +41,7 @@ class Verified(Struct, frozen=True):
     encoded: bytes
     state: CAState
     key_ids: tuple[str, ...]  # of the cluster secrets that it needs
+    datacenter: str = ""  # of the server that saved it; unknown before release 0.6.0
 
 
 def verify(data: bytes, keys: SnapshotKeys, keep: Keep = lambda _: False) -> Verified:
@@ -63,7 +64,14 @@ def verified(meta: archive.Meta, encoded: bytes, keys: SnapshotKeys, keep: Keep 
             keys.verify(name, value)
         except Corrupt as exc:
             raise InvalidArchive(f"the secret {name} in the snapshot cannot be opened: {exc}") from exc
-    return Verified(meta, encoded, state, tuple(sorted(key_ids)))
+    return Verified(meta, encoded, state, tuple(sorted(key_ids)), _datacenter(meta, keys))
+
+
+def _datacenter(meta: archive.Meta, keys: SnapshotKeys) -> str:
+    try:
+        return keys.open_datacenter(meta.sealed_datacenter) if meta.sealed_datacenter else ""
+    except Corrupt as exc:
+        raise InvalidArchive("the datacenter of the snapshot was altered after it was saved; use another one") from exc
 
 
 def _check_seal(seal: Sealed, encoded: bytes, keys: SnapshotKeys) -> None:

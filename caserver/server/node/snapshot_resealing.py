@@ -31,5 +31,6 @@ def resealed(snapshot: Verified, resealer: Resealer, keys: SnapshotKeys, entropy
         servers=snapshot.meta.configuration.servers or (),
         seal=keys.seal_hash(making.state_hash, nonce=entropy.bytes(NONCE_BYTES)),
         now=datetime.fromtimestamp(snapshot.meta.saved_at or 0, UTC),
+        datacenter=keys.seal_datacenter(snapshot.datacenter, nonce=entropy.bytes(NONCE_BYTES)),
     )
     return b"".join(pieces)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 
 import structlog
@@ -20,29 +20,29 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import first_few
-from caserver.errors import CaserverError, CommitFailed, CommitUnknown, Corrupt, InvalidArchive, Unavailable
+from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
+from caserver.server.authority.restored_ca import RestoredCA
 from caserver.server.authority.rotation.barred_roots import checked_restore
-from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.keys.sealed_values import SnapshotKeys
 from caserver.server.node.archive import Making, Server
 from caserver.server.node.snapshot_checks import Verified, verify
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.cluster import AbortRestore, AdmitRestore, CommitRestore, StageRestore
 from caserver.server.replication.log import Log
-from caserver.server.state.machine.codec import encode_state
+from caserver.server.state.machine.codec import encode_state, with_configuration
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
+from caserver.server.state.machine.sealing import keys_in_state
 from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
-from caserver.server.state.stored.model import CAState, StoredConfiguration
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.sealed import NONCE_BYTES
-from caserver.server.state.views.restore_report import Difference, RestoreReport, restore_report, untried_algorithms
+from caserver.server.state.views.restore_report import RestoreReport, restore_report, untried_algorithms
 
 PIECE = 96 << 10  # characters of one command; escaped, they are at most twice as many
 _REQUEST_ID_BYTES = 16
-_FORMER_VALUE = "the value from the backup replaces the present one"  # of a secret or a certificate
 _LOGGED_MAX = 100  # effects of one restore
 
 _log = structlog.get_logger("caserver.node.snapshots")
@@ -60,8 +60,9 @@ class Backups:
         clock: Clock,
         entropy: Entropy,
         workers: Workers,
+        datacenter: str,
         servers: Callable[[], Mapping[str, str]],
-        compare: Callable[[StoredConfiguration, StoredConfiguration], Sequence[SettingChange]],
+        ca: RestoredCA,
         piece: int = PIECE,
     ) -> None:
         """``servers`` returns Raft addresses (host:port) by name. ``piece`` is how many characters one command has."""
@@ -71,8 +72,9 @@ class Backups:
         self._clock = clock
         self._entropy = entropy
         self._workers = workers
+        self._datacenter = datacenter
         self._servers = servers
-        self._compare = compare
+        self._ca = ca
         self._piece = piece
         self._making = asyncio.Lock()
 
@@ -89,6 +91,7 @@ class Backups:
                 servers=[Server(name, address) for name, address in sorted(self._servers().items())],
                 seal=self._keys.seal_hash(making.state_hash, nonce=nonce),
                 now=self._clock.now(),
+                datacenter=self._keys.seal_datacenter(self._datacenter, nonce=self._entropy.bytes(NONCE_BYTES)),
             )
 
     async def admit(self, caller: Caller) -> None:
@@ -97,35 +100,53 @@ class Backups:
 
     async def plan(self, data: bytes) -> RestoreReport:
         """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
-        snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
+        snapshot, of_file = await self._workers.run(self._prepared, self._log.state, data)
         require_keys(snapshot.key_ids, self._log.state, self._log.leadership, self._keys)
-        return await self._workers.run(self._report, self._log.state, snapshot.state)
+        before = self._log.state
+        report, after = await self._workers.run(self._report, before, snapshot.state)
+        return report + of_file + await self._ca.try_signing(before, after)
 
     async def restore(self, caller: Caller, data: bytes, *, allow_unchecked: bool = False) -> tuple[int, RestoreReport]:
         """Verify a snapshot and replace the state by it; return the new index and the effects.
 
         InvalidArchive: nothing was changed. ``allow_unchecked`` lets the backup bring ML-DSA back to a running mesh.
         """
-        snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
-        effects = partial(self._report, needs_consent=not allow_unchecked)
-        report = await self._workers.run(effects, self._log.state, snapshot.state)  # refuses before any piece
+        snapshot, of_file = await self._workers.run(self._prepared, self._log.state, data)
+        effects, before = partial(self._report, needs_consent=not allow_unchecked), self._log.state
+        report, after = await self._workers.run(effects, before, snapshot.state)  # refuses before any piece
+        of_trial = await self._ca.try_signing(before, after)
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
             commit = await self._stage(caller, snapshot)
-            report = await self._workers.run(effects, self._log.state, snapshot.state)  # with changes meanwhile
+            report, _ = await self._workers.run(effects, self._log.state, snapshot.state)  # with changes meanwhile
             index = (await self._leader.execute(caller, commit)).index
         except CaserverError as exc:
             done = await self._abort(caller, exc)
             if done is None:
                 raise
             index = done
+        report += of_file + of_trial
         for each in report.changes[:_LOGGED_MAX]:
             _log.info("effect of the restore", kind=each.kind, id=each.id, effect=each.effect)
         for warning in report.warnings:
             _log.warning("the restore has a warning", warning=warning)
         return index, report
 
-    def _report(self, state: CAState, snapshot: CAState, *, needs_consent: bool = False) -> RestoreReport:
+    def _prepared(self, state: CAState, data: bytes) -> tuple[Verified, RestoreReport]:
+        """Verify a snapshot, and give it the present credentials. Also return the effects that its state does not show."""
+        snapshot = verify(data, self._keys, _is_reported)
+        configuration = self._ca.configuration(state, snapshot.state)
+        kept = tuple(self._ca.kept(snapshot.state.configuration, configuration))
+        if kept:
+            saved = structs.replace(snapshot.state, configuration=configuration)
+            encoded, key_ids = with_configuration(snapshot.encoded, configuration), tuple(sorted(keys_in_state(saved)))
+            snapshot = structs.replace(snapshot, state=saved, encoded=encoded, key_ids=key_ids)
+        return snapshot, RestoreReport(kept, tuple(_datacenter_warnings(snapshot.datacenter, self._datacenter)))
+
+    def _report(
+        self, state: CAState, snapshot: CAState, *, needs_consent: bool = False
+    ) -> tuple[RestoreReport, CAState]:
+        """Return the effects of a restore, and the state after it."""
         now = epoch_seconds(self._clock)
         after = checked_restore(state, snapshot, self._log.leadership, now)
         # A new cluster takes over a mesh that has had these algorithms. The same CA has left them, perhaps for a reason.
@@ -134,8 +155,7 @@ class Backups:
         is_own = False
         with contextlib.suppress(Unavailable):  # this server lacks the key of the present state
             is_own = self._keys.origin(state) == self._keys.origin(snapshot)
-        report = restore_report(state, snapshot, after, now, is_own=is_own)
-        report = structs.replace(report, changes=(*report.changes, *self._settings(state, after)))
+        report = restore_report(state, snapshot, after, now, is_own=is_own) + self._ca.report(state, after, now)
         known = set(stored_risks(state.acl))
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
             warning = Note(
@@ -143,22 +163,8 @@ class Backups:
                 f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver doctor",
                 reasons=problems,
             )
-            return structs.replace(report, warnings=(*report.warnings, warning))
-        return report
-
-    def _settings(self, before: CAState, after: CAState) -> Iterator[Difference]:
-        """Yield the settings of the CA that change. ``restore_report`` is pure, so it cannot compare the sealed ones."""
-        present, restored = before.configuration, after.configuration
-        if present is None or restored is None or present.stored == restored.stored:
-            return
-        try:
-            changes = self._compare(present.stored, restored.stored)
-        except (Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
-            yield Difference("setting", "(unknown)", "this server cannot open the settings to compare them", "changes")
-            return
-        for each in changes:
-            shown = f"{each.former or '(none)'} -> {each.wanted or '(none)'}"
-            yield Difference("setting", each.key, shown if each.former != each.wanted else _FORMER_VALUE, "changes")
+            report += RestoreReport(warnings=(warning,))
+        return report, after
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""
@@ -182,6 +188,17 @@ class Backups:
         if isinstance(error, CommitUnknown):
             raise CommitFailed("the restore was aborted, nothing was changed; start it again") from error
         return None
+
+
+def _datacenter_warnings(saved: str, present: str) -> Iterator[Note]:
+    if saved not in {"", present}:
+        yield Note(
+            NoteCode.BACKUP_OF_OTHER_DATACENTER,
+            f'the backup is of the datacenter "{saved}", but new leaves get "{present}" in their SPIFFE IDs; to have the '
+            f'former IDs, set datacenter = "{saved}" on every server, and restart one server at a time',
+            saved=saved,
+            present=present,
+        )
 
 
 def _is_reported(item: Token | Host) -> bool:

@@ -75,6 +75,7 @@ class Health(Struct, frozen=True):
     token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
     token_file: str = ""  # from which the leader reads the token
     warnings: tuple[Fault, ...] = ()  # unlike ``problems``, they do not make the server degraded
+    has_root: bool = True  # the provider still has the key that signs a new intermediate
 
 
 class TrialResult(Struct, frozen=True):
@@ -153,6 +154,11 @@ class Cleanup(Protocol):
 
     def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
         """Describe what ``remove`` would delete, without I/O."""
+
+    async def is_home_of(
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, backend: Backend
+    ) -> bool:
+        """Return whether the server of ``configuration`` is provably the one at which the objects of ``epoch`` were made."""
 
     async def remove(
         self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None

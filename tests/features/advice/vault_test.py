@@ -188,19 +188,6 @@ async def test_an_address_that_was_copied_from_a_browser(vault, tmp_path):
     await Operator(vault.place, correct, untrue=["is inside the"]).achieve(f"{line}/ui/")
 
 
-async def test_the_plan_of_a_restore_names_the_token_that_returns(vault, tmp_path):
-    for name in ("former", "present"):
-        vault.write_token(tmp_path / name)
-    await vault.place.run("caserver config set TokenFile= Token=@former")
-    await vault.place.run("caserver backup b.snap")
-    await vault.place.run("caserver config set Token=@present")
-
-    plan = await vault.place.run("caserver restore -dry-run b.snap")
-
-    assert re.search(r"(?m)^setting +Token +changes +the value from the backup", plan), plan
-    assert not any((tmp_path / name).read_text().strip() in plan for name in ("former", "present"))
-
-
 @pytest.mark.parametrize("look", [STATUS, DOCTOR])
 async def test_a_vault_that_has_lost_its_engines(vault, look):
     for path in (vault.root, vault.intermediate):

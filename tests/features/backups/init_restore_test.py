@@ -1,5 +1,7 @@
 """``caserver init -restore`` writes the folders of a cluster that continues a lost one, or nothing."""
 
+import io
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -7,6 +9,7 @@ import pytest
 from caserver.cli import main
 from caserver.server.config.acl_settings import ACLSettings
 from caserver.server.keys.keyring import Keyring, decode_secret
+from caserver.server.node.archive import Making, read
 from tests.testkit.builders.archives import CONSULS
 from tests.testkit.cli.init_folders import contents, initialized, loaded
 from tests.testkit.processes.cluster import keygen
@@ -17,7 +20,7 @@ SERVERS = ("new1=192.0.2.11", "new2=192.0.2.12", "new3=192.0.2.13")
 
 async def save(directory, name, **acl):
     keyring = Keyring([decode_secret((directory / "lost/ca1/cluster_secret").read_text().strip())])
-    async with started(None, keyring=keyring, acl=ACLSettings(enabled=True, **acl)) as rig:
+    async with started(None, keyring=keyring, datacenter="east", acl=ACLSettings(enabled=True, **acl)) as rig:
         (directory / name).write_bytes(b"".join(await rig.server.node.backups.save(rig.log.state)))
     return rig.log.state
 
@@ -51,8 +54,8 @@ def test_json_names_the_ca_of_the_backup(lost, tmp_path, capsys):
     assert (found["Backup"]["TrustDomain"], found["Datacenter"]) == (lost.trust_domain, "east")
 
 
-@pytest.mark.parametrize("flags", [(), ("-datacenter=east",)])
-def test_the_secret_alone_is_enough_also_as_a_former_one(lost, tmp_path, flags, capsys):
+@pytest.mark.parametrize(("flags", "datacenter"), [((), "east"), (("-datacenter=west",), "west")])
+def test_the_secret_alone_is_enough_also_as_a_former_one(lost, tmp_path, flags, datacenter, capsys):
     Path("secret").write_text(f"\ufeff{keygen()}\r\n{Path('lost/ca1/cluster_secret').read_text()}")
     Path("secret").chmod(0o600)
 
@@ -61,8 +64,33 @@ def test_the_secret_alone_is_enough_also_as_a_former_one(lost, tmp_path, flags, 
     assert len(loaded(tmp_path / "new/new1").cluster_secrets) == 2
     assert Path("new/https-ca.pem").read_text().count("BEGIN") == 2
     warnings = capsys.readouterr().err
-    assert ("the datacenter is dc1" in warnings) == (not flags)
+    assert loaded(tmp_path / "new/new1").datacenter == datacenter
+    assert ("datacenter" in warnings, "-datacenter=east" in warnings) == (bool(flags), bool(flags))
     assert "the servers accept all 2 secrets" in warnings
+
+
+def repacked(change):
+    """Write the backup again, with another description."""
+    meta, encoded = read(io.BytesIO(Path("backup.snap").read_bytes()))
+    making = Making([encoded], index=meta.index)
+    while making.advance():
+        pass
+    pieces = making.finish(term=1, servers=(), seal=meta.seal, now=datetime.now(UTC), datacenter=change(meta))
+    Path("backup.snap").write_bytes(b"".join(pieces))
+
+
+def test_the_datacenter_of_an_older_backup_is_a_guess(lost, capsys):
+    repacked(lambda _: None)
+
+    assert main(["init", "-restore=backup.snap", "-secret-file=lost/ca1/cluster_secret", "-out=new", *SERVERS], {}) == 0
+    assert "the datacenter is dc1" in capsys.readouterr().err
+
+
+def test_an_edited_datacenter_is_refused(lost, capsys):
+    repacked(lambda meta: meta.seal)
+
+    assert main(["init", "-restore=backup.snap", "-config-dir=lost/ca1", "-out=new", *SERVERS], {}) == 1
+    assert "the datacenter of the snapshot was altered" in capsys.readouterr().err
 
 
 async def test_a_backup_that_admits_everybody_causes_a_warning(lost, tmp_path, capsys):

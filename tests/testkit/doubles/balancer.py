@@ -21,6 +21,7 @@ class Balancer(ThreadingHTTPServer):
     def __init__(self, port: int) -> None:
         super().__init__(("127.0.0.1", 0), _Forward)
         self.port = port
+        self.tokens: set[str] = set()  # of Vault, from all requests
         self.own_answer: Callable[[str], Answer | None] = lambda _: None  # by path; None forwards the request
 
     @property
@@ -36,6 +37,7 @@ class _Forward(BaseHTTPRequestHandler):
 
     def _answer(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.tokens.add(self.headers.get("X-Vault-Token", ""))
         status, headers, answer = self.server.own_answer(self.path) or self._forwarded(body)
         if not status:
             return

@@ -85,6 +85,12 @@ class FakeVault:
     def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers:
         return naming.leftovers(VaultLocal(), configuration.settings, cluster_id=cluster_id, epoch=epoch)
 
+    async def is_home_of(
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, backend: Backend
+    ) -> bool:
+        await self.reached("look for leftovers")
+        return False  # another address stands for another Vault
+
     async def remove(
         self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:

@@ -560,6 +560,9 @@ class FakeCleanup:
             return None
         return self._inner.leftovers(configuration, cluster_id=cluster_id, epoch=epoch)
 
+    async def is_home_of(self, configuration: CAConfiguration, **objects: Any) -> bool:
+        return self._inner is not None and await self._inner.is_home_of(configuration, **objects)
+
     async def remove(
         self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:

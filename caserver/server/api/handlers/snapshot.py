@@ -8,7 +8,8 @@ from caserver.server.api.consent import UNCHECKED
 from caserver.server.api.documents.ca import Codes, Document, codes_of
 from caserver.server.api.freshness import confirm, fresh_state, metadata, reached
 from caserver.server.state.views import restore_report
-from caserver.server.state.views.restore_report import Effect, Kind
+from caserver.server.state.views.restore_items import Kind
+from caserver.server.state.views.restore_report import Effect
 
 SNAPSHOT_TYPE = "application/x-gzip"
 

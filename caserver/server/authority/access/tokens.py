@@ -14,6 +14,7 @@ from caserver.common.environment import Entropy, Workers
 from caserver.common.text.fields import Secret, format_go_duration
 from caserver.errors import (
     ACLDisabled,
+    CaserverError,
     Conflict,
     ErrorCode,
     InvalidRequest,
@@ -90,6 +91,10 @@ _POLICY_NAME = re.compile(r"[A-Za-z0-9\-_]{1,128}")
 _log = structlog.get_logger("caserver.authority.tokens")
 
 
+def _is_too_early(state: CAState, initial: Secret | bytes) -> bool:
+    return isinstance(initial, bytes) and state.level < SHA256_LEVEL
+
+
 class ResetFile(Protocol):
     """File that an operator puts into the leader's data directory to allow another bootstrap."""
 
@@ -146,10 +151,23 @@ class Tokens:
 
         Stores the mode of this server's settings if none is stored.
         """
-        mode, settings = self._gate.mode, self._settings()
-        if mode.enabled:
-            initial = settings.initial_management or settings.initial_management_sha256
-            await self._initialize(partial(submit, self._log), mode, initial)
+        if (mode := self._gate.mode).enabled:
+            await self._initialize(partial(submit, self._log), mode, self._settings().initial)
+
+    @property
+    def creates_initial(self) -> bool:
+        """Whether ``initialize`` would add a management token to a cluster that has its ACLs already."""
+        state, given = self._log.state, self._settings().initial
+        if given is None or not (state.acl.mode and state.acl.mode.enabled) or _is_too_early(state, given):
+            return False
+        try:
+            hashed = self._initial_hash(state, given)
+        except CaserverError:  # this server lacks the key of the tokens, which is a fault of its own
+            return False
+        return state.acl.token_of(hashed) is None and may_create_initial(state, hashed)
+
+    def _initial_hash(self, state: CAState, given: Secret | bytes) -> bytes:
+        return self._hasher.of_sha256(state, given) if isinstance(given, bytes) else self._hasher.hash(state, given)
 
     async def _initialize(self, propose: Submit, mode: ACLMode | None, initial: Secret | bytes | None) -> None:
         grants = await self._workers.run(parse_rules, MANAGEMENT_RULES)
@@ -173,13 +191,13 @@ class Tokens:
         """Return the token for a secret of the settings, or for its SHA-256."""
         if given is None:
             return None
-        if isinstance(given, bytes) and state.level < SHA256_LEVEL:
+        if _is_too_early(state, given):
             _log.warning(
                 f"ignored acl.tokens.initial_management_sha256: it needs cluster level {SHA256_LEVEL}; "
                 "run `caserver upgrade finish` and restart the leader, or use `caserver acl bootstrap`"
             )
             return None
-        hashed = self._hasher.of_sha256(state, given) if isinstance(given, bytes) else self._hasher.hash(state, given)
+        hashed = self._initial_hash(state, given)
         token = self._management_token(new_id(self._entropy.bytes(16)), hashed, description=INITIAL_DESCRIPTION)
         if state.acl.token_of(token.secret_hash) is not None or may_create_initial(state, token.secret_hash):
             return token

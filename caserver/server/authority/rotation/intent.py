@@ -54,6 +54,7 @@ class Intent(Struct, frozen=True):
     force: bool = False  # the operator accepts a failed proof
     may_readmit: bool = False  # the operator allows the return of a withdrawn external root
     readmits: tuple[RootID, ...] = ()  # as in ``BeginReturn``; the plan sets it
+    is_same_backend: bool = False  # the intermediate in use has signed at the new address; the plan sets it
     consent: Consent = Consent()  # for the trial of a change to ML-DSA
 
 

@@ -124,7 +124,7 @@ def _effect_of_intent(
     active: CARoot | None, intent: Intent, stored: CAConfiguration, inspection: Inspection
 ) -> tuple[Effect, str]:
     """Return effect and reason: those of the request, unless the new configuration needs a larger effect."""
-    effect, reason = _effect(active, intent.configuration, stored, inspection)
+    effect, reason = _effect(active, intent, stored, inspection)
     if intent.at_least is not Effect.NOTHING and _ORDER.index(intent.at_least) >= _ORDER.index(effect):
         return intent.at_least, intent.reason
     return effect, reason
@@ -272,18 +272,29 @@ def require_own_path(inspection: Inspection) -> None:
 
 def keeps_external_root(intent: Intent, stored: CAConfiguration) -> bool:
     """Return whether the root at a provider stays, whatever other roots the provider has there now."""
+    return intent.at_least is not Effect.ROTATE and _has_same_root_place(intent, stored)
+
+
+def _has_same_root_place(intent: Intent, stored: CAConfiguration) -> bool:
     wanted = intent.configuration
     same_place = wanted.provider == stored.provider and wanted.settings.root_place == stored.settings.root_place
-    return wanted.custody.is_at_provider and same_place and intent.at_least is not Effect.ROTATE
+    return wanted.custody.is_at_provider and (same_place or intent.is_same_backend)
+
+
+def moves_address(wanted: CAConfiguration, stored: CAConfiguration) -> bool:
+    """Return whether a change keeps the paths at the provider, but looks for them at another address."""
+    old, new = stored.settings, wanted.settings
+    return wanted.provider == stored.provider and new.paths == old.paths and new.place != old.place
 
 
 def _effect(
-    active: CARoot | None, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection
+    active: CARoot | None, intent: Intent, stored: CAConfiguration, inspection: Inspection
 ) -> tuple[Effect, str]:
     """Return the effect, and the reason why root or intermediate change."""
+    wanted = intent.configuration
     if active is None:
         return Effect.ROTATE, "there is no root yet"
-    if reason := _other_root(active, wanted, stored, inspection):
+    if reason := _other_root(active, intent, stored, inspection):
         return Effect.ROTATE, reason
     if wanted.root_cert is not None and _has_other_chain(active, inspection):
         return Effect.RENEW, "another intermediate is given" if inspection.chain else "the root itself signs leaves"
@@ -291,21 +302,24 @@ def _effect(
         return Effect.RENEW, "its key has another label"
     if same_meaning(stored, wanted):
         return Effect.NOTHING, ""
-    if _intermediate_settings(stored) == _intermediate_settings(wanted):
-        return Effect.STORE, ""
-    return Effect.RENEW, "settings of the intermediate change"
+    if _intermediate_settings(stored) != _intermediate_settings(wanted):
+        return Effect.RENEW, "settings of the intermediate change"
+    if moves_address(wanted, stored) and not intent.is_same_backend:
+        return Effect.RENEW, "the intermediate has not signed a trial leaf at the new address"
+    return Effect.STORE, ""
 
 
 def _has_other_chain(active: CARoot | None, inspection: Inspection) -> bool:
     return active is None or not same_pem("".join(inspection.chain), "".join(lineage(active).given))
 
 
-def _other_root(active: CARoot, wanted: CAConfiguration, stored: CAConfiguration, inspection: Inspection) -> str:
+def _other_root(active: CARoot, intent: Intent, stored: CAConfiguration, inspection: Inspection) -> str:
     """Return why the configuration needs another root; empty if the active one stays."""
+    wanted = intent.configuration
     if stored.provider != wanted.provider:
         return f"the provider changes from {stored.provider} to {wanted.provider}"
     if wanted.custody.is_at_provider:
-        stays = keeps_external_root(Intent(wanted), stored) or inspection.root_id == active.id
+        stays = _has_same_root_place(intent, stored) or inspection.root_id == active.id
         return "" if stays else f"there is another root at the new {wanted.settings.root_setting[0]}"
     if wanted.root_cert is not None:
         return "" if inspection.root_id == active.id else "RootCert is another root"
@@ -411,7 +425,7 @@ def _intermediate_settings(configuration: CAConfiguration) -> tuple[object, ...]
     if not configuration.settings.has_intermediate:
         return ()
     effective = configuration.effective
-    return (configuration.settings.place, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
+    return (configuration.settings.paths, effective.intermediate_ttl, effective.leaf_domains, _key(configuration))
 
 
 def _leaving_warnings(active: CARoot | None, stored: CAConfiguration, new: Lineage) -> tuple[Note, ...]:

@@ -12,7 +12,7 @@ leader finds the change in the state, and ``resume`` repeats steps 3 and 4.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import assert_never
@@ -34,7 +34,7 @@ from caserver.errors import (
     ProviderUnavailable,
     from_kind,
 )
-from caserver.server.authority.ca_keys import CAKeys
+from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.key_reach import KeyReach
@@ -42,7 +42,13 @@ from caserver.server.authority.post_quantum.findings import with_result
 from caserver.server.authority.post_quantum.rules import algorithms_after
 from caserver.server.authority.post_quantum.trials import Trials, Tried
 from caserver.server.authority.rotation.intent import AnyChange, Intent, read_intent
-from caserver.server.authority.rotation.plan import PlannedChange, keeps_external_root, plan_change, with_granted_names
+from caserver.server.authority.rotation.plan import (
+    PlannedChange,
+    keeps_external_root,
+    moves_address,
+    plan_change,
+    with_granted_names,
+)
 from caserver.server.authority.rotation.preparation import Preparation, PreparedChange
 from caserver.server.authority.rotation.provider_advice import for_command, needing_old_key
 from caserver.server.authority.rotation.root_change import completed_root_change, with_pods
@@ -51,7 +57,7 @@ from caserver.server.ca_settings.configuration import CAConfiguration, same_mean
 from caserver.server.holders.pods import PodLeaves, PodWait
 from caserver.server.operations.ca import Effect, Plan, RenewIntermediate, RotateRoot
 from caserver.server.operations.cluster import CheckKey
-from caserver.server.providers.ports import Inspection
+from caserver.server.providers.ports import Inspection, TrialResult
 from caserver.server.replication.levels import require_level, require_level_for
 from caserver.server.replication.log import Log, submit
 from caserver.server.state.machine.device_keys import new_key_name
@@ -90,6 +96,7 @@ class Rotation:
         guard: ClockGuard,
         reach: KeyReach,
         trials: Trials,
+        try_issuer: Callable[[Issuer], Awaitable[TrialResult]],
         reissued: Callable[[CAState], int],
         pod_leaves: PodLeaves,
         clock: Clock,
@@ -102,6 +109,7 @@ class Rotation:
         self._guard = guard
         self._reach = reach
         self._trials = trials
+        self._try_issuer = try_issuer
         self._reissued = reissued
         self._pod_leaves = pod_leaves
         self._clock = clock
@@ -231,8 +239,7 @@ class Rotation:
     async def _plan(self, state: CAState, intent: Intent, stored: CAConfiguration) -> PlannedChange:
         active, wanted = state.active_root, intent.configuration
         try:
-            root = state.root(intent.returns_to) or (active if keeps_external_root(intent, stored) else None)
-            inspection = await self._inspect(state, wanted, root)
+            intent, inspection = await self._inspected(state, intent, stored)
         except InvalidConfig as exc:
             # An operator's root stays, even if it is now too old to be accepted. So does every configuration in force.
             like, without = stored, wanted.force_without_cross_signing
@@ -265,6 +272,22 @@ class Rotation:
             unable = await self._reach.survey(CheckKey(wanted.provider, label, inspection.public_key), force=force)
             planned = replace(planned, plan=replace(planned.plan, warnings=(*planned.plan.warnings, *unable)))
         return planned
+
+    async def _inspected(self, state: CAState, intent: Intent, stored: CAConfiguration) -> tuple[Intent, Inspection]:
+        """Find the root of a change. A new address keeps root and intermediate if they sign there."""
+        active, wanted = state.active_root, intent.configuration
+        root = state.root(intent.returns_to) or (active if keeps_external_root(intent, stored) else None)
+        inspection = await self._inspect(state, wanted, root)
+        if active is None or not moves_address(wanted, stored) or not await self._signs_at(state, wanted):
+            return intent, inspection
+        # Again, because the provider may have another root as its default.
+        return replace(intent, is_same_backend=True), await self._inspect(state, wanted, active)
+
+    async def _signs_at(self, state: CAState, wanted: CAConfiguration) -> bool:
+        """Return whether the intermediate in use signs a trial leaf with the address and the credentials of ``wanted``."""
+        provider = self._keys.provider(wanted, state.active_root, state)
+        result = await self._try_issuer(replace(self._keys.issuer(state), provider=provider))
+        return not (result.failure or result.unchecked)
 
     async def _require_signer(self, state: CAState, stored: CAConfiguration) -> None:
         """Raise an error if the key of the active root cannot be used."""

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
+from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused, ProviderUnavailable
 from caserver.health.codes import usual_remedy
 from caserver.health.faults import Fault
 from caserver.remedies import run, wait
@@ -29,6 +29,7 @@ from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.upkeep.needed_keys import Answers, AskBackups, backups_of_servers, why_needed
 from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.configuration import CAConfiguration
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
 from caserver.server.providers.ports import Leftovers
 from caserver.server.replication.log import Log, commit
@@ -167,22 +168,27 @@ class Cleanups:
             return
         active = state.active_root
         keep = None if active is None else MappingProxyType(dict(active.backend))
-        remove = partial(provider.remove, cluster_id=state.cluster_id or "", epoch=cleanup.epoch, keep=keep)
+        cluster_id, epoch = state.cluster_id or "", cleanup.epoch
+        remove = partial(provider.remove, cluster_id=cluster_id, epoch=epoch, keep=keep)
+        present = self._present_settings(state, former)
+        if (moved := present and former.settings.at_address_of(present)) is not None:
+            # The former address may be that of a lost server. If the present one leads to the same backend, use only that.
+            there = replace(former, settings=moved)
+            with suppress(ProviderRefused, ProviderUnavailable, InvalidConfig):
+                if await provider.is_home_of(there, cluster_id=cluster_id, epoch=epoch, backend=dict(cleanup.backend)):
+                    former = there
         try:
             await remove(former)
         except (ProviderRefused, InvalidConfig):
             # The old credentials may have expired. Those in force work, too, if they are for the same server.
-            renewed = self._with_present_credentials(state, former)
-            if renewed is None:
+            if (renewed := present and former.settings.with_credentials_of(present)) is None:
                 raise
-            await remove(renewed)
+            await remove(replace(former, settings=renewed))
 
-    def _with_present_credentials(self, state: CAState, former: CAConfiguration) -> CAConfiguration | None:
+    def _present_settings(self, state: CAState, former: CAConfiguration) -> ProviderSettings | None:
         if state.configuration is None or state.configuration.stored.provider != former.provider:
             return None
-        present = self._keys.configuration(state.configuration.stored)
-        settings = former.settings.with_credentials_of(present.settings)
-        return None if settings is None else replace(former, settings=settings)
+        return self._keys.configuration(state.configuration.stored).settings
 
     async def _abandon(self, request: AbandonCleanup, attempt: Attempt) -> Removed:
         state, caller = attempt.state, attempt.caller

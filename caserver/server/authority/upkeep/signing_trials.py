@@ -15,6 +15,7 @@ import structlog
 
 from caserver.common.awaiting import first, shielded, wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
+from caserver.common.text.times import format_time
 from caserver.errors import CaserverError, Corrupt, NotInitialized, ProviderUnavailable
 from caserver.health.faults import Fault
 from caserver.remedies import outside
@@ -26,6 +27,7 @@ from caserver.server.providers.ports import TRIAL_INTERVAL, Provider, TrialResul
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState, Index
+from caserver.server.state.views.lineage import lineage
 
 TIMEOUT = 5.0  # seconds for one trial
 PAUSE_MIN = 1.0  # seconds between an occasion and its trial, and between the trials of callers
@@ -101,6 +103,14 @@ class SigningTrials:
         await wait_at_most(self._clock, TIMEOUT + PAUSE_MIN / 2, self._results())
         return self.ability
 
+    async def try_issuer(self, issuer: Issuer) -> TrialResult:
+        """Have a trial leaf signed by the provider of a configuration that is not in force yet."""
+        return await self._result_of(issuer.provider.run_trial(partial(self._sign, issuer)))
+
+    async def try_state(self, state: CAState) -> TrialResult:
+        """Find out whether the cluster would sign after a restore with this result."""
+        return await self._result_of(self._as_restored(state))
+
     async def run(self) -> None:
         """Run trials until cancelled."""
         try:
@@ -151,23 +161,43 @@ class SigningTrials:
         subject = _subject(self._log.state, self._log.leadership)
         trial = self._as_leader if self._log.leadership.is_leader else self._as_follower
         try:
-            result = await within(self._clock, TIMEOUT, trial(subject))
+            result = await self._result_of(trial(subject))
         except NotInitialized:
             return
-        except TimeoutError:
-            result = TrialResult(
-                ProviderUnavailable(f"the CA provider did not answer within {TIMEOUT:g} s").with_remedy(_REACH)
-            )
-        except (CaserverError, Corrupt) as exc:
-            result = TrialResult(exc)
-        except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
-            _log.exception("a trial of the CA provider failed because of a bug")
-            result = TrialResult("internal error")
         if subject == _subject(self._log.state, self._log.leadership):
             self._tried = subject
             self._note(result)
         else:  # a former issuer may have been deleted meanwhile
             self._health.doubt.set()
+
+    async def _result_of(self, trial: Awaitable[TrialResult]) -> TrialResult:
+        """Turn the error of a trial into its result; NotInitialized if there is nothing to try."""
+        try:
+            return await within(self._clock, TIMEOUT, trial)
+        except NotInitialized:
+            raise
+        except TimeoutError:
+            return TrialResult(
+                ProviderUnavailable(f"the CA provider did not answer within {TIMEOUT:g} s").with_remedy(_REACH)
+            )
+        except (CaserverError, Corrupt) as exc:
+            return TrialResult(exc)
+        except Exception:  # noqa: BLE001 - a bug here must not stop the CA; it is logged with its traceback
+            _log.exception("a trial of the CA provider failed because of a bug")
+            return TrialResult("internal error")
+
+    async def _as_restored(self, state: CAState) -> TrialResult:
+        issuer, now = self._keys.open_issuer(state), self._clock.now()
+        if not self._log.leadership.is_leader and (checked := await issuer.provider.check_credentials(now)).unchecked:
+            return checked  # a follower must not use up a login
+        if now.timestamp() >= issuer.not_after:
+            if now.timestamp() < lineage(issuer.root).usable_until:
+                return TrialResult()  # the leader renews the intermediate at once
+            return TrialResult(f"its certificate has expired at {format_time(issuer.not_after)}")
+        result = await issuer.provider.run_trial(partial(self._sign, issuer))
+        if result.failure and (health := await issuer.provider.check_health(now)).issuer_missing and health.has_root:
+            return TrialResult()  # the same
+        return result
 
     async def _as_leader(self, subject: _Subject) -> TrialResult:
         issuer = self._keys.issuer(self._log.state)

@@ -9,11 +9,28 @@ import structlog
 from caserver.server.providers.ports import Backend
 from caserver.server.providers.vault import permissions
 from caserver.server.providers.vault.naming import engine_description, epoch_name
-from caserver.server.providers.vault.pki_engine import PKIEngine, Presence, VaultIssuer, intermediate_engine
+from caserver.server.providers.vault.pki_engine import (
+    PKIEngine,
+    Presence,
+    VaultIssuer,
+    intermediate_engine,
+    root_engine,
+)
 from caserver.server.providers.vault.session import VaultSession
 from caserver.server.providers.vault.settings import VaultConfiguration
 
 _log = structlog.get_logger("caserver.providers.vault.cleanup")
+
+
+async def is_home_of(
+    session: VaultSession, vault: VaultConfiguration, *, cluster_id: str, epoch: int, backend: Backend
+) -> bool:
+    """Return whether this Vault has the key of ``epoch``, or the issuer that has signed it. No other Vault has that ID."""
+    engine = intermediate_engine(session, vault)
+    if (await engine.mount()).is_pki and epoch_name(cluster_id, epoch) in await engine.keys():
+        return True
+    root = root_engine(session, vault)
+    return (await root.mount()).is_pki and backend.get("root_issuer") in {each.id for each in await root.issuers()}
 
 
 async def remove(

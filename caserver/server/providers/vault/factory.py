@@ -88,6 +88,15 @@ class VaultFactory(ProviderFactory):
         """Describe what ``remove`` would delete."""
         return naming.leftovers(self._local, _settings(configuration), cluster_id=cluster_id, epoch=epoch)
 
+    async def is_home_of(
+        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, backend: Backend
+    ) -> bool:
+        """Return whether the intermediate of ``epoch`` was made at this Vault, under any of its addresses."""
+        from caserver.server.providers.vault.cleanup import is_home_of  # noqa: PLC0415 - see above
+
+        vault = _settings(configuration)
+        return await is_home_of(self._sessions.get(vault), vault, cluster_id=cluster_id, epoch=epoch, backend=backend)
+
     async def remove(
         self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
     ) -> None:

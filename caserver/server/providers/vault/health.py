@@ -60,6 +60,7 @@ class HealthCheck:
     async def check(self, now: datetime, *, was_signed: bool = False) -> Health:
         """Run one check. If the latest leaf ``was_signed``, the intermediate needs no diagnosis."""
         warnings: list[Fault] = []
+        of_root: list[Fault] = []
         file_problems = await reload_certificates(self.session)
         try:
             problems = await self._check_token(now)
@@ -83,6 +84,7 @@ class HealthCheck:
             problems=tuple(problems),
             token_expires_at=expires,
             issuer_missing=any(fault.code == "VaultIssuerMissing" for fault in problems),
+            has_root=not of_root or bool(warnings),
             token_file=str(self.session.endpoint.token_file or ""),
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
             warnings=(*self._token.warnings, *warnings),

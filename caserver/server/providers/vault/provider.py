@@ -6,9 +6,9 @@ At ``RootPKIPath``, an existing root or intermediate is used, or a root is gener
 creates its own issuer for each epoch and signs leaves with it, so other issuers and roles can share the engine. Each step first
 looks for the result of an earlier attempt, because the leader can change at any time.
 
-A change of ``Address``, ``IntermediatePKIPath``, ``IntermediateCertTTL``, ``LeafDNSNames`` or the key type creates a new
-intermediate below the same root. A change of the token, a TLS setting, a limit or ``LeafCertTTL`` is only stored. An
-intermediate never outlives its root, and is renewed at half of its lifetime.
+A change of ``IntermediatePKIPath``, ``IntermediateCertTTL``, ``LeafDNSNames`` or the key type creates a new intermediate below
+the same root. A change of the token, a TLS setting, a limit or ``LeafCertTTL`` is only stored, and so is an ``Address`` at
+which the intermediate signs. An intermediate never outlives its root, and is renewed at half of its lifetime.
 
 The role allows only names below ``LeafDNSNames``. A grant of another name or an IP address widens it to all names except
 wildcards.

@@ -174,7 +174,12 @@ class VaultConfiguration(ProviderSettings, frozen=True):
     @property
     def place(self) -> tuple[object, ...]:
         """The address and paths that a stored secret belongs to. It is never used with others."""
-        return (*self.root_place, self.intermediate_namespace, self.intermediate_pki_path)
+        return (self.address, *self.paths)
+
+    @property
+    def paths(self) -> tuple[object, ...]:
+        """The paths of both engines."""
+        return (self.root_namespace, self.root_pki_path, self.intermediate_namespace, self.intermediate_pki_path)
 
     @property
     def root_place(self) -> tuple[object, ...]:
@@ -189,14 +194,21 @@ class VaultConfiguration(ProviderSettings, frozen=True):
         """
         if (self.address, self.namespace) != (other.address, other.namespace):
             return None
-        known = replace(
+        known = self._with_connection_of(other)
+        return None if known == self else known
+
+    def at_address_of(self, other: VaultConfiguration) -> VaultConfiguration | None:
+        """Return these paths with all other settings of ``other``, so that no credential goes to another address."""
+        return None if self.address == other.address else self._with_connection_of(other)
+
+    def _with_connection_of(self, other: VaultConfiguration) -> VaultConfiguration:
+        return replace(
             other,
             root_pki_path=self.root_pki_path,
             root_pki_namespace=self.root_pki_namespace,
             intermediate_pki_path=self.intermediate_pki_path,
             intermediate_pki_namespace=self.intermediate_pki_namespace,
         )
-        return None if known == self else known
 
 
 class VaultLocal(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ may change with its version, no clock and no keyring. Times, serial numbers and 
 * ``removals``: keeps removed roots and hosts from returning. ``given_roots``: remembers external roots.
 * ``restore_apply``: the commands of a restore.
   ``restore_rules``, ``restore_inputs``: what it takes from the backup, and what it keeps.
-* ``members``: assigns the rules of restore, theft and audit to each member.
+* ``members``: assigns the rules of restore, plan, theft and audit to each member.
   ``rows``: checks that such a table is complete.
 * ``device_keys``: when a key in an HSM is released.
   ``inheritance``: protects the keys of the cluster that saved a backup.

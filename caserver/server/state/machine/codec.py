@@ -31,6 +31,7 @@ from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVE
 from caserver.server.state.stored.login import Host
 from caserver.server.state.stored.model import (
     CAState,
+    Configuration,
     HeldBatch,
     Index,
     LeafBatch,
@@ -128,6 +129,7 @@ _LINES: Decoder[Line] = Decoder(
     Format | Policies | Tokens | Hosts | Batches | HeldBatches | Restore | Rest,
     dec_hook=_pairs_to_map,
 )
+_REST = Decoder(Rest, dec_hook=_pairs_to_map)
 
 
 def encode_command(command: Command) -> bytes:
@@ -174,6 +176,13 @@ def decode_state(data: bytes, keep: Keep = None) -> CAState:
     finally:
         gc.enable()
     return state
+
+
+def with_configuration(data: bytes, configuration: Configuration | None) -> bytes:
+    """Return a readable encoded state with another configuration. Only its last line is decoded."""
+    start = data.rfind(b"\n", 0, -1) + 1
+    rest = _decode(_REST, data[start:])
+    return b"".join((memoryview(data)[:start], _encode(Rest(replace(rest.state, configuration=configuration))), b"\n"))
 
 
 def with_lines(state: CAState, lines: Iterable[bytes], *, level: int = HIGHEST_LEVEL) -> CAState:

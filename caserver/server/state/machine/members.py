@@ -1,7 +1,7 @@
-"""One row for each member of ``CAState``: what a restore, a theft, resealing and the audit trail do with it.
+"""One row for each member of ``CAState``: what a restore, its plan, a theft, resealing and the audit trail do with it.
 
-``restore_apply``, ``trust_apply``, ``sealing`` and ``audit.changes`` follow these rows. A row has no defaults, and a member
-without a row stops the import. So nobody can add a secret to the state and forget one of the four.
+``restore_apply``, ``views.restore_report``, ``trust_apply``, ``sealing`` and ``audit.changes`` follow these rows. A row has no
+defaults, and a member without a row stops the import. So nobody can add a member to the state and forget one of the five.
 """
 
 from __future__ import annotations
@@ -79,6 +79,15 @@ class SealedName(Struct, frozen=True):
         return None if rest is None else f"{self.kind}/{rest}"
 
 
+class Plan(Enum):
+    """How the plan of a restore shows a member."""
+
+    LISTED = auto()  # it lists each object that differs; ``views.restore_items`` finds them
+    NAMED = auto()  # a warning names a change, or the comparison of the settings does
+    KEPT = auto()  # not at all, because the result has the present value
+    BOOKKEEPING = auto()  # not at all, because no service depends on its return
+
+
 class Audit(Enum):
     """Whether the audit trail shows the old and new values of a member. It never shows a secret."""
 
@@ -90,6 +99,7 @@ class Member(Struct, frozen=True, kw_only=True):
     """The rules for one member of the state."""
 
     restore: Source | RestoreRule | FromLevel
+    plan: Plan
     # A thief who could read the key of a root could read all keys on the same disk. So a theft erases every key that
     # the cluster can replace by itself. A row that keeps a secret gives the reason.
     theft: Callable[[CAState, Theft], CAState]
@@ -115,36 +125,44 @@ def _csr_digest(pending: PendingKey) -> str | None:
 # A restore follows the rows from the top. A rule may use the results of earlier rows.
 MEMBERS: Mapping[str, Member] = {
     # The identity of the CA. Only the initialization and a restore set it; the report of a restore names a change.
-    "cluster_id": Member(restore=Source.SNAPSHOT, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "chosen_domain": Member(restore=Source.SNAPSHOT, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "first_cluster_id": Member(restore=restored_first_cluster_id, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "cluster_id": Member(restore=Source.SNAPSHOT, plan=Plan.NAMED, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "chosen_domain": Member(restore=Source.SNAPSHOT, plan=Plan.NAMED, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "first_cluster_id": Member(
+        restore=restored_first_cluster_id, plan=Plan.KEPT, theft=unchanged, sealed={}, audit=Audit.OMITTED
+    ),
     # The level belongs to the servers that run now.
-    "raised_to": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.SHOWN),
+    "raised_to": Member(restore=Source.CLUSTER, plan=Plan.KEPT, theft=unchanged, sealed={}, audit=Audit.SHOWN),
     # Counters, which no operator decides.
-    "index": Member(restore=new_index, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "restored_index": Member(restore=new_index, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "roots_index": Member(restore=new_index, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "leaves_index": Member(restore=new_index, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "ca_epoch": Member(restore=new_epoch, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "epoch_given": Member(restore=new_epoch, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "index": Member(restore=new_index, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "restored_index": Member(restore=new_index, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "roots_index": Member(restore=new_index, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "leaves_index": Member(restore=new_index, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "ca_epoch": Member(restore=new_epoch, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "epoch_given": Member(restore=new_epoch, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "sequence": Member(
-        restore=FromLevel(FEDERATION_LEVEL, restored_sequence), theft=unchanged, sealed={}, audit=Audit.OMITTED
+        restore=FromLevel(FEDERATION_LEVEL, restored_sequence),
+        plan=Plan.BOOKKEEPING,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.OMITTED,
     ),
     # A client may repeat a request from before the restore.
-    "requests": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "requests": Member(restore=Source.CLUSTER, plan=Plan.KEPT, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     # The times of edits are evidence against a thief, who can choose the snapshot.
-    "edits": Member(restore=Source.CLUSTER, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "restoring": Member(restore=Source.EMPTY, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "edits": Member(restore=Source.CLUSTER, plan=Plan.KEPT, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "restoring": Member(restore=Source.EMPTY, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     # Its chains end at a root of the replaced state. The audit trail has a line for its beginning and its end.
-    "trial": Member(restore=Source.EMPTY, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "trial": Member(restore=Source.EMPTY, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
     "roots": Member(
         restore=restored_roots,
+        plan=Plan.LISTED,
         theft=with_distrusted_root,  # the other roots keep their keys; the operator distrusts each root separately
         sealed={"sealed_key": SealedName("root", lambda root: root.id, root_key_purpose)},
         audit=Audit.SHOWN,
     ),
     "configuration": Member(
         restore=restored_configuration,
+        plan=Plan.NAMED,
         theft=unchanged,  # only the operator can replace its secrets
         sealed={
             "stored.secrets": SealedName(
@@ -155,6 +173,7 @@ MEMBERS: Mapping[str, Member] = {
     ),
     "change": Member(
         restore=Source.EMPTY,  # a change in progress ends, in either state: nothing of it was visible
+        plan=Plan.BOOKKEEPING,
         theft=unchanged,  # during a change, only that change can distrust a root, and it ends in the same command
         sealed={
             "configuration.secrets": SealedName(
@@ -165,6 +184,7 @@ MEMBERS: Mapping[str, Member] = {
     ),
     "cleanups": Member(
         restore=restored_cleanups,
+        plan=Plan.LISTED,
         theft=without_key_copies,
         sealed={
             "configuration.secrets": SealedName(
@@ -175,44 +195,77 @@ MEMBERS: Mapping[str, Member] = {
     ),
     "pending_key": Member(
         restore=FromLevel(REMOVALS_LEVEL, restored_pending_key),
+        plan=Plan.LISTED,
         theft=lambda state, _theft: without_pending_key(state),
         sealed={"sealed_key": SealedName("csr", _csr_digest, lambda _rest: PENDING_KEY_PURPOSE)},
         audit=Audit.SHOWN,
     ),
     # After all members that name keys. The line of the restore stands for it in the audit trail.
     "inheritance": Member(
-        restore=FromLevel(INHERITANCE_LEVEL, restored_inheritance), theft=unchanged, sealed={}, audit=Audit.OMITTED
+        restore=FromLevel(INHERITANCE_LEVEL, restored_inheritance),
+        plan=Plan.BOOKKEEPING,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.OMITTED,
     ),
     "jwt": Member(
         restore=FromLevel(REMOVALS_LEVEL, restored_issuer),
+        plan=Plan.LISTED,
         theft=lambda state, _theft: without_jwt_keys(state),
         sealed={"keys.sealed": SealedName("jwt", lambda _issuer, key: key.public.id, key_purpose)},
         audit=Audit.SHOWN,
     ),
     "sealed_hmac_key": Member(
         restore=Source.SNAPSHOT,  # the hashes of the restored tokens need it
+        plan=Plan.BOOKKEEPING,
         theft=unchanged,  # another key would end every token, also that of the operator
         sealed={"": SealedName("hmac", None, lambda _rest: HMAC_KEY_PURPOSE)},
         audit=Audit.OMITTED,  # all of it is secret
     ),
     # Each leaf has an audit line of its own, and so have each dismissal and each decision about a revocation.
-    "ledger": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
-    "stranded": Member(restore=Source.WITH_ROOTS, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "ledger": Member(restore=Source.WITH_ROOTS, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "stranded": Member(
+        restore=Source.WITH_ROOTS, plan=Plan.BOOKKEEPING, theft=unchanged, sealed={}, audit=Audit.OMITTED
+    ),
     "dismissed": Member(
-        restore=FromLevel(PRESENCE_LEVEL, restored_dismissals), theft=unchanged, sealed={}, audit=Audit.OMITTED
+        restore=FromLevel(PRESENCE_LEVEL, restored_dismissals),
+        plan=Plan.BOOKKEEPING,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.OMITTED,
     ),
     "failures": Member(
-        restore=FromLevel(PRESENCE_LEVEL, restored_failures), theft=unchanged, sealed={}, audit=Audit.OMITTED
+        restore=FromLevel(PRESENCE_LEVEL, restored_failures),
+        plan=Plan.BOOKKEEPING,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.OMITTED,
     ),
-    "revocation": Member(restore=restored_revocation, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "revocation": Member(
+        restore=restored_revocation,
+        plan=Plan.LISTED,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.OMITTED,
+    ),
     # The decisions of operators about callers, services and partners.
-    "acl": Member(restore=restored_acl, theft=unchanged, sealed={}, audit=Audit.SHOWN),
-    "denied": Member(restore=restored_denials, theft=unchanged, sealed={}, audit=Audit.SHOWN),
-    "grants": Member(restore=FromLevel(REMOVALS_LEVEL, restored_grants), theft=unchanged, sealed={}, audit=Audit.SHOWN),
+    "acl": Member(restore=restored_acl, plan=Plan.LISTED, theft=unchanged, sealed={}, audit=Audit.SHOWN),
+    "denied": Member(restore=restored_denials, plan=Plan.LISTED, theft=unchanged, sealed={}, audit=Audit.SHOWN),
+    "grants": Member(
+        restore=FromLevel(REMOVALS_LEVEL, restored_grants),
+        plan=Plan.LISTED,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.SHOWN,
+    ),
     "federation": Member(
-        restore=FromLevel(FEDERATION_LEVEL, restored_federation), theft=unchanged, sealed={}, audit=Audit.SHOWN
+        restore=FromLevel(FEDERATION_LEVEL, restored_federation),
+        plan=Plan.LISTED,
+        theft=unchanged,
+        sealed={},
+        audit=Audit.SHOWN,
     ),
     # The audit trail shows each removal when it happens. ``removals.KINDS`` has a row for each part of this member.
-    "removals": Member(restore=restored_removals, theft=unchanged, sealed={}, audit=Audit.OMITTED),
+    "removals": Member(restore=restored_removals, plan=Plan.NAMED, theft=unchanged, sealed={}, audit=Audit.OMITTED),
 }
 require_rows("MEMBERS", declared=CAState.__struct_fields__, rows=MEMBERS)

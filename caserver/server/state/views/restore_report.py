@@ -1,4 +1,4 @@
-"""Names the roots, tokens, policies, hosts, grants and partners that a restore brings back, removes or keeps away."""
+"""Names everything that a restore brings back, changes, removes or keeps away."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from msgspec import Struct
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
-from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from caserver.server.state.machine.claims import NO_GRANT, granted_services, grants_of
+from caserver.remedies import run
+from caserver.server.state.machine.claims import NO_GRANT, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import barred_in, bars_of, name_bars_of, predates_removal
@@ -20,16 +20,13 @@ from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.machine.revocation import is_unfinished, job_of
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
-from caserver.server.state.stored.login import HOST_METHOD
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.views.algorithms import Algorithms
 from caserver.server.state.views.hosts import bar_title, host_title
 from caserver.server.state.views.leaf_contents import omitted_claims
 from caserver.server.state.views.partner_views import bundle_problem
+from caserver.server.state.views.restore_items import Item, Kind, items_of
 
-Kind = Literal[
-    "root", "token", "policy", "auth method", "binding rule", "host", "join token", "grant", "partner", "setting"
-]
 Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active"]
 
 _ON_HOLD = Note(
@@ -54,32 +51,28 @@ class Difference(Struct, frozen=True):
 
 
 class RestoreReport(Struct, frozen=True):
-    """All effects of a restore."""
+    """Effects of a restore."""
 
-    changes: tuple[Difference, ...]
-    warnings: tuple[Note, ...]
+    changes: tuple[Difference, ...] = ()
+    warnings: tuple[Note, ...] = ()
 
-
-class _Item(Struct, frozen=True):
-    kind: Kind
-    id: str
-    description: str
-    access: object = None  # the permissions that it gives
+    def __add__(self, other: RestoreReport) -> RestoreReport:
+        return RestoreReport((*self.changes, *other.changes), (*self.warnings, *other.warnings))
 
 
 def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int, *, is_own: bool) -> RestoreReport:
     """Compare the state before a restore with the snapshot and the result. ``is_own``: both have the same origin."""
-    old, saved, new = (dict(_items(each, now)) for each in (before, snapshot, after))
-    effects: dict[tuple[str, str], Effect] = {key: "stays away" for key in saved if key not in new}
+    old, saved, new = (items_of(each, now) for each in (before, snapshot, after))
+    effects: dict[tuple[Kind, str], Effect] = {key: "stays away" for key in saved if key not in new}
     effects |= {key: "vanishes" for key in old if key not in new}
-    effects |= {key: "returns" for key in new if key not in old}
-    effects |= {key: "changes" for key in new if key in old and old[key].access != new[key].access}
+    effects |= {key: "returns" for key in new if key in saved and key not in old}
+    effects |= {key: "changes" for key in new if key in old and new[key].differs_from(old[key])}
     former, active = before.active_root, after.active_root
     if active is not None and (former is None or former.id != active.id):
         effects["root", active.id] = "becomes active"
     items = saved | old | new
     changes = tuple(
-        Difference(items[key].kind, items[key].id, items[key].description, effect)
+        _difference(items[key], effect)
         for key, effect in sorted(
             effects.items(), key=lambda each: (each[0][0] != "root", each[0][0], each[1], each[0])
         )
@@ -88,38 +81,8 @@ def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int,
     return RestoreReport(changes, (*held, *_warnings(before, snapshot, after, changes, is_own=is_own)))
 
 
-def _items(state: CAState, now: int) -> Iterator[tuple[tuple[str, str], _Item]]:
-    """Yield the objects of a state by table and ID. Tokens of hosts are left out: a host gets new ones by itself."""
-    acl = state.acl
-    for root in state.roots:
-        yield ("root", root.id), _Item("root", root.id, root.name)
-    for name, token in acl.tokens.items():
-        if token.auth_method != HOST_METHOD and not token.is_expired(now):
-            yield ("token", name), _Item("token", name, token.description, (token.policies, token.service_identities))
-    for name, policy in acl.policies.items():
-        yield ("policy", name), _Item("policy", name, policy.name, (policy.grants, policy.datacenters))
-    for name, method in acl.auth_methods.items():
-        yield ("method", name), _Item("auth method", method.name, method.description, method.config)
-    for name, rule in acl.binding_rules.items():
-        yield ("rule", name), _Item("binding rule", name, rule.description, (rule.selector, rule.bind_name))
-    for host in acl.hosts.values():
-        if host.expires_at is None or host.expires_at > now:
-            kind: Kind = "host" if host.expires_at is None else "join token"
-            names = (*host.services, *(f"{each.service}={each.name}" for each in host.claims or ()))
-            described = f"{host.name or host.description} ({', '.join(names)})".lstrip()
-            yield ("host", host.id), _Item(kind, host.id, described, kind)
-    yield from _service_items(state)
-
-
-def _service_items(state: CAState) -> Iterator[tuple[tuple[str, str], _Item]]:
-    for name, (grant, key_type) in granted_services(state).items():
-        parts = [*(each.name for each in grant.claims), short_duration(grant.ttl) if grant.ttl else "", key_type]
-        yield ("grant", name), _Item("grant", name, ", ".join(filter(None, parts)), (grant, key_type))
-    for each in partners_of(state):
-        yield (
-            ("partner", each.trust_domain),
-            _Item("partner", each.trust_domain, ", ".join(each.services), each.services),
-        )
+def _difference(item: Item, effect: Effect) -> Difference:
+    return Difference(item.kind, item.id, (effect == "changes" and item.if_changed) or item.description, effect)
 
 
 def _other_ca(before: CAState, after: CAState) -> Iterator[Note]:
@@ -321,7 +284,7 @@ def _bar_warnings(before: CAState, after: CAState) -> Iterator[Note]:
 
 
 def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[Note]:
-    """Warn if running services depend on a root or host that the restore removes."""
+    """Warn if running services depend on a root or host that the restore removes, or lose their leaves by a denial."""
     vanishing = {each.kind for each in changes if each.effect == "vanishes"}
     if "root" in vanishing:
         yield Note(
@@ -330,6 +293,11 @@ def _outage_warnings(changes: tuple[Difference, ...]) -> Iterator[Note]:
         )
     if "host" in vanishing:
         yield Note(NoteCode.HOST_VANISHES, "a host that vanishes gets no new leaf until it joins with a new join token")
+    if denied := [each.id for each in changes if (each.kind, each.effect) == ("denial", "returns")]:
+        remedy = run("services allow", denied[0]).given("afterwards, if a denial is outdated")
+        yield Note(
+            NoteCode.DENIALS_RETURN, f"these services are denied again: {first_few(denied)}; {remedy}", services=denied
+        )
 
 
 def _warnings(

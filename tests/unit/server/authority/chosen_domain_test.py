@@ -93,7 +93,10 @@ async def test_neither_a_request_nor_a_file_changes_it(name):
             with pytest.raises(InvalidConfig, match="only a new CA can choose one"):
                 await node.configure({"TrustDomain": "other.org"})
             stored = open_stored(node.state.configuration.stored, KEYRING)
-            assert [not_in_force(chosen(each), stored) for each in (name, "other.org")] == [(), ("TrustDomain",)]
+            assert [not_in_force(chosen(each), stored, names_provider=False) for each in (name, "other.org")] == [
+                (),
+                ("TrustDomain",),
+            ]
 
 
 async def test_a_request_that_corrects_the_first_configuration_keeps_the_name_of_the_file():

@@ -115,6 +115,7 @@ PLAINTEXT_USERS = {
     "server.keys.sealed_values:Resealer.reseal": "a sealed value",
     "server.keys.sealed_values:SecretComparer.is_same": "yes or no",
     "server.keys.sealed_values:SnapshotKeys.is_seal_of": "yes or no",
+    "server.keys.sealed_values:SnapshotKeys.open_datacenter": "a name; its purpose opens no key",
     "server.keys.sealed_values:Verifier.verify": "nothing",
     "server.keys.seals:ConfigurationSeals.open_provider_secrets": "the tokens of a provider as text; its purpose opens no key",
     "server.keys.token_key:TokenKey.__init__": "nothing",

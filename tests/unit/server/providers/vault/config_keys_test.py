@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from msgspec import structs
 from caserver.common.text.fields import REDACTED, Secret
 from caserver.common.text.text_files import decode
 from caserver.errors import InvalidConfig
-from caserver.server.ca_settings.comparison import not_in_force
+from caserver.server.ca_settings import comparison
 from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning, seal
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.seals import ConfigurationSeals
@@ -404,6 +405,7 @@ class TestRefused:
 
 
 def test_not_in_force_names_the_keys_of_a_file() -> None:
+    not_in_force = partial(comparison.not_in_force, names_provider=True)
     config = {"address": URL, "token": TOKEN, "root_pki_path": "connect-root", "intermediate_pki_path": "inter"}
     file = seeded(config)
     stored = open_stored(seal(file, ConfigurationSeals(KEYRING), bytes(12)), KEYRING)
@@ -415,7 +417,8 @@ def test_not_in_force_names_the_keys_of_a_file() -> None:
         "RootPKIPath",
     )
     assert not_in_force(file, parse_initial(None, {})) == ("ca_provider",)
-    assert not_in_force(parse_initial(None, {}), stored) == ()
+    assert not_in_force(parse_initial(None, {}), stored, names_provider=False) == ()
+    assert not_in_force(parse_initial("consul", {}), stored) == ("ca_provider",)
     assert not_in_force(file, update({**PLAIN, "IntermediatePKIPath": "inter"})) == ()
     for local in (HOME, VaultLocal(address="http://127.0.0.1:8200", token=Secret("s.other"))):
         bare = seeded({"root_pki_path": "connect-root", "intermediate_pki_path": "inter"}, local)

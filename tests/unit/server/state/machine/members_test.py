@@ -7,13 +7,15 @@ safe, or until somebody adds it to the exceptions with a reason.
 from typing import get_args
 
 import pytest
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from caserver.server.audit.changes import ROUTINE, described
 from caserver.server.keys.sealed_values import SecretComparer
-from caserver.server.state.machine.members import MEMBERS, Audit
+from caserver.server.state.machine.members import MEMBERS, Audit, Plan
 from caserver.server.state.machine.restore_apply import restored_state
 from caserver.server.state.machine.rows import require_rows
+from caserver.server.state.stored.acl import with_hosts, with_tokens
 from caserver.server.state.stored.commands import (
     ActivateRoot,
     BeginChange,
@@ -23,9 +25,11 @@ from caserver.server.state.stored.commands import (
     SetDenied,
 )
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, Removals
+from caserver.server.state.views.restore_report import restore_report
 from tests.testkit.builders.examples import Examples
 from tests.testkit.builders.states import NOW, applied, new_root, stored
+from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.rigs.nodes import KEYRING
 
 NAMES = set(CAState.__struct_fields__)
@@ -170,3 +174,90 @@ def test_the_audit_trail_shows_every_decision():
             "edits",
         ),  # the lines of their commands name each entry
     }
+
+
+# The plan of a restore -------------------------------------------------------------------------------------------------
+
+# Neither named nor kept. They concern no operator's decision, and no service depends on them.
+BOOKKEEPING = {
+    *COUNTERS,
+    *("change", "restoring", "trial"),  # work in progress ends, and nothing of it was visible
+    *("ledger", "stranded", "failures", "dismissed"),  # holders report anew; each root still outlives its leaves
+    "sealed_hmac_key",  # it never changes within one CA; with another CA, the plan lists all tokens
+    "inheritance",
+}
+
+
+def backup_of_examples():
+    state = Examples().state()
+    tokens = [replace(each, expires_at=None) for each in state.acl.tokens.values()]
+    hosts = [replace(each, expires_at=None, uses=UNSET) for each in state.acl.hosts.values()]
+    acl = with_hosts(with_tokens(state.acl, tokens), hosts)
+    roots = tuple(replace(each, own=False, below=UNSET) for each in state.roots)
+    return replace(
+        state, roots=roots, acl=acl, change=None, revocation=UNSET, removals=UNSET, federation=UNSET, grants=UNSET
+    )
+
+
+def plan_of(cluster, backup):
+    after = restored_state(cluster, backup, NOW)
+    return after, restore_report(cluster, backup, after, NOW, is_own=True)
+
+
+def test_only_bookkeeping_is_left_out_of_the_plan():
+    assert {name for name, member in MEMBERS.items() if member.plan is Plan.BOOKKEEPING} == BOOKKEEPING
+
+
+@pytest.mark.parametrize("name", sorted(NAMES - BOOKKEEPING - {"configuration"}))  # ``plan_test`` has the settings
+@pytest.mark.parametrize("change", ["added", "removed", "replaced"])
+def test_the_plan_names_a_changed_member_or_the_restore_keeps_it(name, change, tmp_path):
+    usual, pem = backup_of_examples(), WebCA(tmp_path).file.read_text()  # partners get a bundle of the roots
+    usual = replace(usual, roots=tuple(replace(each, pem=pem, intermediates=()) for each in usual.roots))
+    one, other, none = (getattr(each, name) for each in (Examples(5000).state(), Examples(9000).state(), EMPTY))
+    saved, present = {"added": (none, one), "removed": (one, none), "replaced": (one, other)}[change]
+    if name == "roots":
+        saved, present = usual.roots[: 1 if change == "added" else 2], usual.roots[: 1 if change == "removed" else 2]
+        present = tuple(replace(each, signing_key_id="new") for each in present) if change == "replaced" else present
+    elif name in {"cluster_id", "first_cluster_id", "raised_to"} and change != "replaced":
+        saved, present = getattr(usual, name), one  # no CA is without them
+    backup, cluster = (replace(usual, **{name: value}) for value in (saved, present))
+
+    after, report = plan_of(cluster, backup)
+
+    is_named = report != plan_of(usual, usual)[1]
+    assert is_named or is_kept(getattr(after, name), present)
+    assert MEMBERS[name].plan is not Plan.KEPT or getattr(after, name) == present
+
+
+def is_kept(result, present):
+    """The memory of removals gains the entries of the backup."""
+    if isinstance(result, Removals):
+        present = present or Removals()
+        parts = [(getattr(result, name), getattr(present, name)) for name in Removals.__struct_fields__]
+        return all(new >= old if isinstance(old, int) else all(each in new for each in old or ()) for new, old in parts)
+    return result == present
+
+
+def objects_and_fields():
+    state = backup_of_examples()
+    tables = {"tokens": state.acl.tokens, "policies": state.acl.policies, "auth_methods": state.acl.auth_methods}
+    for part, table in (tables | {"binding_rules": state.acl.binding_rules, "hosts": state.acl.hosts}).items():
+        key = min(table)
+        yield from ((part, key, field) for field in table[key].__struct_fields__)
+
+
+@pytest.mark.parametrize(("part", "key", "field"), list(objects_and_fields()))
+def test_the_plan_names_each_changed_field_of_an_object(part, key, field):
+    backup = backup_of_examples()
+    saved = getattr(backup.acl, part)[key]
+    value = NOW + 1 if field == "expires_at" else getattr(Examples(5000).of(type(saved)), field)
+    present = replace(saved, **{field: not value if isinstance(value, bool) else value})
+    cluster = replace(backup, acl=replace(backup.acl, **{part: getattr(backup.acl, part).set(key, present)}))
+
+    after, report = plan_of(cluster, backup)
+
+    is_named = report.changes != plan_of(backup, backup)[1].changes
+    if field in {"create_index", "modify_index", "proved_at", "contacts", "follows", "kept_until", "ephemeral_until"}:
+        assert not is_named
+    else:
+        assert is_named or present in getattr(after.acl, part).values()

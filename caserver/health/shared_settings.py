@@ -1,0 +1,47 @@
+"""The settings that must be equal on all servers, and must not change unnoticed."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+
+from caserver.health.facts import Facts
+from caserver.health.faults import Fault
+from caserver.remedies import outside
+
+_CODES = {"datacenter": "DatacenterDiffers"}  # the other settings are only warnings
+
+
+def setting_faults(facts: Facts) -> list[Fault]:
+    """Return a fault for each setting in which the servers differ, and for a change of their datacenter."""
+    found = list(_differences(facts))
+    return found if any(each.code == "DatacenterDiffers" for each in found) else [*found, *_renaming(facts)]
+
+
+def _differences(facts: Facts) -> Iterator[Fault]:
+    """The state does not have these settings, so no rule can say which server is wrong."""
+    servers = defaultdict[tuple[str, str], defaultdict[str, list[str]]](lambda: defaultdict(list))
+    for condition in facts.conditions:
+        for each in condition.shared:
+            servers[each.key, each.harm][each.value].append(condition.server)
+    for (key, harm), by_value in servers.items():
+        if len(by_value) > 1:
+            listed = "; ".join(f"{value} on {', '.join(sorted(names))}" for value, names in sorted(by_value.items()))
+            reason = f"the servers differ in the setting {key} ({listed}), so {harm}"
+            yield Fault(_CODES.get(key, "SettingsDiffer"), reason)
+
+
+def _renaming(facts: Facts) -> Iterator[Fault]:
+    """A change on a minority of the servers has corrected those."""
+    changed = [each for each in facts.conditions if each.former_datacenter]
+    for former, count in Counter(each.former_datacenter for each in changed).items():
+        if facts.servers and 2 * count > len(facts.servers):
+            names = ", ".join(sorted(each.server for each in changed))
+            reason = (
+                f'the setting datacenter of {names} is no longer "{former}", so new leaves have other SPIFFE IDs than '
+                "the leaves that services still use"
+            )
+            undo = outside(f'set datacenter = "{former}" on every server, and restart one server at a time')
+            adapt = outside("change your rules for SPIFFE IDs; this warning ends when the former leaves have expired")
+            remedy = undo.given("if the change is a mistake").otherwise(adapt, "if it is intended")
+            yield Fault("DatacenterChanged", reason, remedy)

@@ -1,0 +1,71 @@
+"""The settings that must be equal on all servers: the value that servers compare, and the harm of a difference."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.known_keys import SHARED_KEYS
+from caserver.server.state.machine.rows import require_rows
+
+
+class OwnSettings(NamedTuple):
+    """The settings of one server, and what the state makes of them."""
+
+    config: AgentConfig
+    creates_token: bool = False  # its ``initial_management`` becomes a token when this server leads
+
+
+class Comparison(NamedTuple):
+    """How servers compare a setting."""
+
+    value: Callable[[OwnSettings], str | None]  # never a secret; None: the value of this server does not matter
+    harm: str  # of a difference; it follows "so"
+
+
+def _https_port(own: OwnSettings) -> str | None:
+    """Servers on one machine need different ports."""
+    peers, port = own.config.peers, own.config.ports.https
+    shares_machine = len({each.address for each in peers.values()}) < len(peers)
+    return None if port is None or shares_machine else str(port)
+
+
+COMPARISONS: Mapping[str, Comparison] = {
+    "datacenter": Comparison(
+        lambda own: f'"{own.config.datacenter}"',
+        "some workload agents may get no leaves, and an election can change the SPIFFE IDs",
+    ),
+    "performance.raft_multiplier": Comparison(
+        lambda own: str(own.config.raft_multiplier), "a fast server may start an election while a slow one still leads"
+    ),
+    "ports.https": Comparison(
+        _https_port, "hosts and partners cannot reach every server, because each server tells them its own port for all"
+    ),
+    "tls.auto": Comparison(
+        lambda own: None if own.config.tls is None else str(own.config.auto_tls).lower(),
+        "a client that trusts the HTTPS certificate of one server may refuse the others",
+    ),
+    "connect.authorize_default": Comparison(
+        lambda own: f'"{value}"' if (value := own.config.connect.authorize_default) else "not set",
+        "one server may allow a connection that another one denies",
+    ),
+    "acl.tokens.initial_management": Comparison(
+        lambda own: "an unknown token" if own.creates_token else "no unknown token",
+        "an election can create a further management token",
+    ),
+    "audit.file": Comparison(
+        lambda own: "set" if own.config.audit.file else "not set",
+        "the audit trail lacks all leaves and changes while a server without that setting leads",
+    ),
+    "audit.required": Comparison(
+        lambda own: str(own.config.audit.required).lower() if own.config.audit.file else None,
+        "it depends on the leader whether a leaf is issued without its line in the audit trail",
+    ),
+}
+require_rows("COMPARISONS", declared=SHARED_KEYS, rows=COMPARISONS)
+
+
+def shared_values(own: OwnSettings) -> dict[str, str]:
+    """Return the values that this server must share with the others, by key."""
+    return {key: value for key, each in COMPARISONS.items() if (value := each.value(own)) is not None}
