@@ -14,8 +14,9 @@ from dataclasses import replace
 from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.calls.api import API_FLAGS, CallFailed
 from caserver.cli.calls.spiffe_ids import with_names
+from caserver.cli.files.standard_streams import routed_output
 from caserver.cli.frame.failures import worded
-from caserver.cli.frame.flags import Command, CommandFailed, Kind, Parsed, UsageError
+from caserver.cli.frame.flags import Command, CommandFailed, Parsed, UsageError
 from caserver.cli.frame.own_flags import advising_with
 from caserver.cli.frame.verbs import ROW_OF, VERBS, find, subcommands
 from caserver.cli.manual import overview
@@ -27,6 +28,7 @@ from caserver.cli.wording.printer import Printer, printer, printing_with
 from caserver.client import ClientError
 from caserver.commands import System
 from caserver.common.systems import WrongSystem, require
+from caserver.common.text.values import WRITTEN_PATHS
 from caserver.errors import InvalidConfig
 
 EXIT_FAILED = 1
@@ -101,7 +103,8 @@ def _run_command(command: Command, arguments: Sequence[str], environ: Mapping[st
 def _run_parsed(command: Command, parsed: Parsed, environ: Mapping[str, str]) -> int:
     try:
         _require_system(command, parsed)
-        return command.run(with_names(command, parsed, environ), environ) or 0
+        with routed_output(command, parsed) as routed:
+            return command.run(with_names(command, routed, environ), environ) or 0
     except UsageError as exc:
         complain(f"{exc}\n{_usage(command)}")
     except CommandFailed as exc:
@@ -126,7 +129,7 @@ def _require_system(command: Command, parsed: Parsed) -> None:
     require(ROW_OF[command.words].needs, f"caserver {command.words}")
     for _, group in command.flags:
         for flag in group:
-            if flag.kind is Kind.WRITE and parsed.given.get(flag.name):
+            if flag.kind in WRITTEN_PATHS and parsed.given.get(flag.name):
                 require(System.UNIX, f"-{flag.name}")
 
 

@@ -17,6 +17,7 @@ from caserver.cli.access.hosts import NAME_FLAGS
 from caserver.cli.access.new_secrets import OUT, NewSecret, deliver, undelivered
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import CallFailed
+from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes, UsageError
 from caserver.cli.frame.names import given_names
@@ -244,6 +245,7 @@ def _with_servers(join: str, servers: tuple[str, ...]) -> str:
 
 
 def _next_steps(host: HostAnswer, out: str) -> str:
+    out = "" if out == STANDARD_OUTPUT else out
     lifetime = span(seconds_since(host["CreateTime"], datetime.fromisoformat(host["ExpirationTime"])) or 0)
     limits = f"works {host['Uses']} times" if host.get("Uses", 1) > 1 else "works once"
     file = Path(out).name or f"{host.get('Name') or host['Services'][0]}.join"

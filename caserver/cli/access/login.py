@@ -67,7 +67,7 @@ COMMANDS = (
             Flag(
                 "token-sink-file",
                 "File for the token, with mode 0600. The token of a former login is overwritten; any other file is renamed to FILE.kept-1.",
-                kind=Kind.WRITE,
+                kind=Kind.OUTPUT,
             ),
             Flag("meta", "KEY=VALUE for the description of the token.", Takes.VALUES, kind=Kind.TEXT),
             Flag("type", "Ignored. The auth method decides.", kind=Kind.WORD),

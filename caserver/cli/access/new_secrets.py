@@ -10,6 +10,7 @@ from typing import Generic, NamedTuple
 from caserver.cli.access.acl import ACL
 from caserver.cli.calls.api import AnswerT
 from caserver.cli.files.out_files import output_file
+from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Flag, Kind
 from caserver.cli.printers.output import complain, escaped
@@ -19,8 +20,8 @@ OUT = Flag(
     "out",
     "Write the secret to this file (mode 0600) instead of printing it. The file is never half written. The command "
     "overwrites a former join string, an invalid token, or a token with the same permissions. It renames any other file "
-    "to FILE.kept-1.",
-    kind=Kind.WRITE,
+    "to FILE.kept-1. With -, standard output gets only the secret.",
+    kind=Kind.OUTPUT,
 )
 
 
@@ -72,7 +73,7 @@ def deliver(
     path = Path(acl.parsed.text("out"))
     action = Action('write -out="{out}"', out=acl.parsed.text("out"))
     try:
-        if path.is_symlink() or (path.exists() and not path.is_file()):
+        if path != Path(STANDARD_OUTPUT) and (path.is_symlink() or (path.exists() and not path.is_file())):
             raise ActionFailed(action, "not a regular file. Nothing was created")
         with output_file(path, lambda data: created is not None and created.may_replace(path, data)) as file:
             created = request()

@@ -225,7 +225,7 @@ def _ended(pem: str) -> str:
 
 
 _FORMAT = format_flag("table", "json", "pem")
-_CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file", kind=Kind.WRITE)
+_CERT_OUT = Flag("cert-out", "File for the certificate and its chain.", placeholder="file", kind=Kind.OUTPUT)
 
 CERT = Command(
     words="cert",
@@ -240,7 +240,7 @@ CERT = Command(
     flags=api_flags(
         _FORMAT,
         _CERT_OUT,
-        Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.WRITE),
+        Flag("key-out", "File for the private key; only its owner can read it.", placeholder="file", kind=Kind.OUTPUT),
     ),
     run=get_leaf,
 )

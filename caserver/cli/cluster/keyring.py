@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.files.out_files import output_file
+from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
 from caserver.cli.printers.output import complain, format_flag, show, table
@@ -53,10 +54,11 @@ def save_https_ca(out: str, found: Sequence[str], on_replaced: Callable[[str], N
     """
     from caserver.pki.ca_list import is_of_a_cluster  # noqa: PLC0415 - help must not load the certificate library
 
-    path = Path(out).resolve()
+    is_piped = out == STANDARD_OUTPUT
+    path = Path(out) if is_piped else Path(out).resolve()
     try:
-        text = read_text(path, may_be_empty=True) if path.is_file() else ""
-        if "PRIVATE KEY" in text or (path.exists() and not path.is_file()):
+        text = read_text(path, may_be_empty=True) if path.is_file() and not is_piped else ""
+        if "PRIVATE KEY" in text or (path.exists() and not (path.is_file() or is_piped)):
             raise CommandFailed(f'Cannot write -out="{out}": it is not a file with certificates alone')
         present = certificates(text) if text.strip() else []
         others = [each for each in present if not is_of_a_cluster(each)]
@@ -152,7 +154,7 @@ HTTPS_CA = Command(
             "out",
             "Replace the CAs of tls.auto in this file, which may be that of -ca-file. Other certificates in the file stay.",
             placeholder="path",
-            kind=Kind.WRITE,
+            kind=Kind.OUTPUT,
         ),
         format_flag("text", "json"),
     ),

@@ -322,7 +322,7 @@ def _quoted(word: str) -> str:
 def _check_path(flag: Flag, value: str) -> None:
     """Refuse a secret in place of a path here, before any message or log can repeat it."""
     try:
-        if flag.kind is Kind.READ:
+        if flag.kind in values.READ_PATHS:
             checked_path(value)
     except NotAPath as exc:
         raise UsageError(f"-{flag.name}: {exc.strerror}; {exc.remedy}") from None

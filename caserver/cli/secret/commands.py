@@ -105,7 +105,7 @@ COMMANDS = (
     Command(
         words="secret import",
         usage="-dir=DIR [options] FILE",
-        arguments=Kind.READ,
+        arguments=Kind.INPUT,
         description="Repair a folder whose secret is outdated or does not open. FILE has plain or sealed secrets, from a "
         "server or from a copy of the folder; - is standard input. The folders of the servers get the secret that the "
         "cluster uses, sealed with their own commands. All other secrets stay in former.secrets.",

@@ -76,7 +76,7 @@ HOST_FLAGS = (
         "join-file",
         "File with the join string or the machine string, or - for standard input. Only the first run needs it.",
         placeholder="path",
-        kind=Kind.READ,
+        kind=Kind.INPUT,
     ),
     Flag(
         "ca-file",

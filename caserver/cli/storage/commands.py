@@ -79,9 +79,9 @@ COMMANDS = (
             DATA_DIR,
             Flag(
                 "out",
-                "File to write; it must not exist. The default is NODE.export.",
+                "New file to write, or - for standard output. The default is NODE.export.",
                 placeholder="path",
-                kind=Kind.WRITE,
+                kind=Kind.BINARY_OUTPUT,
             ),
             format_flag("text", "json"),
         ),

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
+from caserver.cli.files.out_files import output_file
+from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, show
@@ -42,9 +44,10 @@ def export_state(parsed: Parsed, environ: Mapping[str, str]) -> None:
         with opened_disk(directory) as disk:
             exported = export(disk, CAStateMachine(), keys.storage)
         file = Path(parsed.text("out") or f"{exported.node}.export")
-        if os.path.lexists(file):
+        is_piped = file == Path(STANDARD_OUTPUT)
+        if os.path.lexists(file) and not is_piped:
             raise CommandFailed(f"Nothing was exported: {file} exists; move it, or name another file with -out")
-        with replacing(file) as opened:
+        with output_file(file, lambda _: False) if is_piped else replacing(file) as opened:
             opened.write(exported.encode(keys.storage.for_file(EXPORT)))
     except (RecoveryRefused, Corrupt, JournalFailed, OSError) as exc:
         raise CommandFailed(f"Nothing was exported: {worded(exc)}") from exc

@@ -159,12 +159,12 @@ def _inspect(parsed: Parsed, environ: Mapping[str, str]) -> None:
     inspect(parsed, environ)
 
 
-_FILE = Subject("FILE", "the file of a backup")
+_FILE = Subject("FILE", "the file of a backup, or - for standard input")
 
 BACKUP = Command(
     words="backup",
     usage="[options] FILE",
-    arguments=Kind.WRITE,
+    arguments=Kind.BINARY_OUTPUT,
     description="Save the whole CA to a file. The backup contains roots, configuration, the record of issued leaves, "
     "hosts, tokens and policies. It is verified before FILE appears. If ACLs are enabled, the command needs a management "
     "token. A former backup in FILE is overwritten; any other file is renamed to FILE.kept-1.\n\n"
@@ -174,7 +174,7 @@ BACKUP = Command(
     example="caserver backup backup.snap",
     subject=Subject(
         "FILE",
-        "the file to write. The default is caserver-DATE-TIME.snap in the current directory",
+        "the file to write, or - for standard output. The default is caserver-DATE-TIME.snap in the current directory",
         is_optional=True,
         see="`caserver backup inspect FILE` shows a backup, and `caserver restore FILE` restores it.",
     ),
@@ -184,7 +184,7 @@ BACKUP = Command(
 RESTORE = Command(
     words="restore",
     usage="[options] FILE",
-    arguments=Kind.READ,
+    arguments=Kind.INPUT,
     description="Replace the state of the whole cluster with a backup. This includes roots, configuration, hosts, "
     "tokens and policies. Nothing changes if the backup is damaged or was saved with an unknown cluster secret. If "
     "ACLs are enabled, the command needs a management token.\n\n"
@@ -204,7 +204,7 @@ COMMANDS = (
     Command(
         words="backup inspect",
         usage="[options] FILE",
-        arguments=Kind.READ,
+        arguments=Kind.INPUT,
         description="Verify a backup, and show its date, trust domain and roots. No server is needed. SealingKey "
         "names the cluster secret that a restore needs, as `caserver secret` does. For a "
         "snapshot of Consul, it lists what `caserver server -restore=FILE` takes and what it leaves out.",

@@ -22,6 +22,7 @@ from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
 from caserver.common.text.quoting import first_few, printable
 
+STANDARD_INPUT = "/dev/stdin"
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
 _STRING = re.compile(r'"(?>(?:[^"\\]|\\.)*)(")?')  # also one that does not end
@@ -99,8 +100,8 @@ def path_setting(fields: Fields, key: str, *, any_form: bool = False) -> Path | 
 
 def open_binary(file: Path) -> BinaryIO:
     """Open a file; Unreadable."""
-    try:
-        return file.open("rb")
+    try:  # a socket, or the pipe of another user, cannot be opened again by its name
+        return os.fdopen(os.dup(0), "rb") if file == Path(STANDARD_INPUT) else file.open("rb")
     except OSError as exc:
         _refuse(file, exc)
 

@@ -12,9 +12,10 @@ from caserver.common.text.fields import go_spelling
 
 Warn = Callable[[str], object]
 
+DASH = "-"  # in place of a file
 _UNIX = re.compile(r"unix:(?://|(?=/))", re.IGNORECASE)  # gRPC and SPIFFE also write unix:/path
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,15}://")
-_FILE_OF_CONTENT = re.compile(r"([\w.-]+=)?@(?=~)")
+_FILE_OF_CONTENT = re.compile(r"([\w.-]+=)?@(?=~|-\Z)")
 _TRUST_DOMAIN = re.compile(r"(?:spiffe://)?([a-z0-9._-]*[a-z0-9_-])\.?/?", re.IGNORECASE | re.ASCII)
 _MAY_HOLD_COMMA = re.compile(r"@|://[^/]*/[^,]")  # an address with a password or a path
 
@@ -30,6 +31,9 @@ class Kind(Enum):
     DURATION = auto()
     READ = auto()  # path of a file or directory to read
     WRITE = auto()  # path of a file or directory to write
+    INPUT = auto()  # path of a file to read, or a dash for standard input
+    OUTPUT = auto()  # path of a file to write, or a dash for standard output
+    BINARY_OUTPUT = auto()  # like OUTPUT, but never a terminal
     SOCKET = auto()  # path of a socket to listen at
     COMMAND = auto()  # a program with its arguments; ``common.programs`` splits it
     SERVICE = auto()  # a name or a SPIFFE ID; only the servers know whether the ID is theirs
@@ -93,6 +97,12 @@ def path(text: str, warn: Warn = lambda _: None) -> str:
     return expanded
 
 
+def _named_path(text: str, warn: Warn) -> str:
+    if text == DASH:
+        warn('"-" is a name here, not standard input or output; give a path, or write "./-" to keep that name')
+    return path(text, warn)
+
+
 def host_name(text: str) -> str:
     """Return a DNS name without its final dot, which matters only to a resolver."""
     return text[:-1] if re.search(r"[^.]\.\Z", text) else text
@@ -108,7 +118,7 @@ def _socket(text: str, warn: Warn) -> str:
     scheme = _UNIX.match(text)
     if scheme and scheme.end() == len(text):
         raise Misread("the path of the socket is missing; write unix:///path")
-    return path(text[scheme.end() :] if scheme else text, warn)
+    return _named_path(text[scheme.end() :] if scheme else text, warn)
 
 
 def _address(text: str, warn: Warn) -> str:
@@ -118,7 +128,7 @@ def _address(text: str, warn: Warn) -> str:
 
 def _content(text: str, warn: Warn) -> str:
     found = _FILE_OF_CONTENT.match(text)
-    return found[0] + path(text[found.end() :], warn) if found else text
+    return found[0] + _named_path(text[found.end() :], warn) if found else text
 
 
 def _word(text: str, _: Warn) -> str:
@@ -139,14 +149,19 @@ def _audience(text: str, warn: Warn) -> str:
     return text
 
 
-_TAKE_BLANKS = (Kind.READ, Kind.WRITE, Kind.SOCKET, Kind.SERVICE, Kind.AUDIENCE)  # no later check refuses them
+READ_PATHS = (Kind.READ, Kind.INPUT)
+WRITTEN_PATHS = (Kind.WRITE, Kind.OUTPUT, Kind.BINARY_OUTPUT)
+_TAKE_BLANKS = (*READ_PATHS, *WRITTEN_PATHS, Kind.SOCKET, Kind.SERVICE, Kind.AUDIENCE)  # no later check refuses them
 _LISTED = (Kind.WORD, Kind.SERVICE, Kind.TRUST_DOMAIN, Kind.HOST, Kind.ADDRESS)
 _READERS: Mapping[Kind | None, Callable[[str, Warn], str]] = {
     Kind.CONTENT: _content,
     Kind.WORD: _word,
     Kind.DURATION: lambda text, _: go_spelling(text),
-    Kind.READ: path,
-    Kind.WRITE: path,
+    Kind.READ: _named_path,
+    Kind.WRITE: _named_path,
+    Kind.INPUT: path,
+    Kind.OUTPUT: path,
+    Kind.BINARY_OUTPUT: path,
     Kind.SOCKET: _socket,
     Kind.SERVICE: _service,
     Kind.TRUST_DOMAIN: lambda text, warn: trust_domain(_word(text, warn)),

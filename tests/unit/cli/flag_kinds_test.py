@@ -6,6 +6,7 @@ import pytest
 
 from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
 from caserver.cli.frame.verbs import VERBS
+from caserver.common.text.values import READ_PATHS, WRITTEN_PATHS
 
 FLAGS = [(words, flag) for words, command in VERBS.items() for _, group in command.flags for flag in group]
 
@@ -18,7 +19,7 @@ def test_every_flag_with_a_value_declares_its_kind() -> None:
 
 def test_a_flag_that_shows_a_path_is_read_as_one() -> None:
     shown = [(words, flag) for words, flag in FLAGS if flag.placeholder in ("path", "file")]
-    paths = (Kind.READ, Kind.WRITE, Kind.SOCKET)
+    paths = (*READ_PATHS, *WRITTEN_PATHS, Kind.SOCKET)
 
     assert [f"{words} -{flag.name}" for words, flag in shown if flag.kind not in paths] == []
 

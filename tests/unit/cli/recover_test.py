@@ -139,3 +139,12 @@ def test_a_file_that_is_not_an_export_is_named(tmp_path: Path, capsys: pytest.Ca
 
     assert main(["operator", "recover", "import", config(tmp_path, "n4"), str(file)], {}) == 1
     assert f"{file}: the export cannot be read: it is not a file of caserver" in capsys.readouterr().err
+
+
+def test_an_export_can_be_piped(data_dir: Path, tmp_path: Path, capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+    file = tmp_path / "n1.export"
+
+    assert main(["recover", "export", config(tmp_path, "n1"), "-out=-"], {}) == 0
+
+    file.write_bytes(capfdbinary.readouterr().out)
+    assert main(["recover", "import", config(tmp_path, "n4"), "-survivor", str(file)], {}) == 0

@@ -13,6 +13,7 @@ from caserver.cli.frame.flags import Kind, Takes, UsageError, parse
 from caserver.cli.frame.verbs import VERBS
 from caserver.cli.programs import workload
 from caserver.cli.programs.server_config import load
+from caserver.common.text.values import READ_PATHS, WRITTEN_PATHS
 from caserver.errors import InvalidConfig
 from caserver.host.signer.settings import read_settings as read_signer
 
@@ -175,7 +176,7 @@ def test_the_flag_for_the_token_is_used_or_causes_a_warning():
 
 def test_every_path_of_every_command_expands_the_tilde():
     for (name, kind), flag in FLAGS.items():
-        if kind in (Kind.READ, Kind.WRITE, Kind.SOCKET):
+        if kind in (*READ_PATHS, *WRITTEN_PATHS, Kind.SOCKET):
             assert [*parse([f"-{name}=~/x"], [flag]).given.values()] in (["/home/op/x"], [["/home/op/x"]]), name
     assert VERBS["snapshot save"].parse(["~/x"]).arguments == ["/home/op/x"]
     assert VERBS["acl policy create"].parse(["-rules=@~/x"]).text("rules") == "@/home/op/x"
