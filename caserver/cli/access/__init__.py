@@ -1,6 +1,7 @@
 """The commands about tokens, policies, logins and hosts.
 
 * ``mode``: the bootstrap, and turning ACLs on or off. ``tokens``, ``policies``: create, list, change and delete them.
+* ``rule_names``: warns of placeholders and wildcards in rules.
 * ``new_secrets``: shows or saves a new secret. ``token_files``: whether a token may replace the one in a file.
 * ``auth_methods``: auth methods and binding rules. ``login``: ``login`` and ``logout``.
   ``bars``: ``barred`` and ``readmit``.

@@ -27,7 +27,7 @@ from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, short_ids
-from caserver.cli.printers.output import complain
+from caserver.cli.printers.output import complain, warn_of_placeholder
 from caserver.common.text import untrusted_json
 
 if TYPE_CHECKING:
@@ -90,8 +90,10 @@ def _method_document(acl: ACL, method: AuthMethodChange) -> AuthMethodChange:
             method[name] = acl.parsed.text(flag)
     if "config" in given:
         text = acl.parsed.text("config")
+        content = contents(text, "configuration file")
+        warn_of_placeholder("-config", content)
         try:  # the server checks the members
-            method["Config"] = cast("JWTConfig", untrusted_json.decode(contents(text, "configuration file")))
+            method["Config"] = cast("JWTConfig", untrusted_json.decode(content))
         except ValueError as exc:
             hint = "" if text.startswith(("@", "-")) else "\nto read a file, write -config=@FILE"
             raise ActionFailed(Action("parse JSON configuration file"), f"{exc}{hint}") from exc
@@ -191,6 +193,7 @@ def _rule_document(acl: ACL, rule: BindingRuleChange) -> BindingRuleChange:
     for flag, name in _RULE_MEMBERS.items():
         if flag in acl.parsed.given:
             rule[name] = acl.parsed.text(flag)
+    warn_of_placeholder("-selector", acl.parsed.text("selector"))
     if (rule.get("BindName") or "").count("${") > 1:
         complain(f"Warning: {AMBIGUOUS_NAME}")
     return rule

@@ -22,6 +22,7 @@ from caserver.cli.calls import routes
 from caserver.cli.frame.failures import Action, ActionByID, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, short_ids
+from caserver.cli.printers.output import warn
 
 if TYPE_CHECKING:
     from caserver.common.answers.acl import PolicyAnswer, PolicyChange
@@ -62,6 +63,15 @@ def _listing(policies: list[PolicyAnswer]) -> Listing:
     )
 
 
+def _rules(acl: ACL) -> str:
+    """Return the text of -rules, and warn of its names."""
+    from caserver.cli.access.rule_names import unfilled_names, wildcard_names  # noqa: PLC0415 - loads the parser
+
+    rules = contents(acl.parsed.text("rules"))
+    warn([*unfilled_names(rules), *wildcard_names(rules)])
+    return rules
+
+
 def _create_policy(acl: ACL) -> None:
     name = acl.parsed.text("name")
     if not name:
@@ -69,7 +79,7 @@ def _create_policy(acl: ACL) -> None:
     document: PolicyChange = {
         "Name": name,
         "Description": acl.parsed.text("description"),
-        "Rules": contents(acl.parsed.text("rules")),
+        "Rules": _rules(acl),
         "Datacenters": acl.parsed.texts("valid-datacenter") or None,
     }
     created = acl.ask(Action("create new policy"), routes.PUT_ACL_POLICY, body=document)
@@ -117,7 +127,7 @@ def _update_policy(acl: ACL) -> None:
         "ID": policy_id,
         "Name": parsed.text("name") if "name" in parsed.given else kept.get("Name"),
         "Description": parsed.text("description") if "description" in parsed.given else kept.get("Description"),
-        "Rules": contents(parsed.text("rules")) if "rules" in parsed.given else kept.get("Rules"),
+        "Rules": _rules(acl) if "rules" in parsed.given else kept.get("Rules"),
         "Datacenters": parsed.texts("valid-datacenter") or kept.get("Datacenters"),
     }
     changed = acl.ask(ActionByID('update policy "{policy_id}"', policy_id=policy_id), route, body=change)

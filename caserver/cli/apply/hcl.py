@@ -8,10 +8,12 @@ import textwrap
 from collections.abc import Iterator, Mapping
 
 from caserver.common.settings.document import hcl_string, parse_hcl
+from caserver.common.text import placeholders
 
 Table = Mapping[str, object]
 
 REPEATED = "binding_rule"  # the block that a file may repeat
+TEMPLATE = "bind_name"  # the key whose placeholders the servers fill in
 _INDENT = "  "
 _WIDTH = 80  # of a list on one line
 _WORD = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -19,7 +21,7 @@ _WORD = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 def heading(kind: str, name: str) -> str:
     """Return the words before the brace of a block, such as ``service "db"``."""
-    return f"{kind} {hcl_string(name)}" if name else kind
+    return f"{kind} {_quoted(name)}" if name else kind
 
 
 def block(title: str, table: Table) -> list[str]:
@@ -30,7 +32,7 @@ def block(title: str, table: Table) -> list[str]:
 def statements(table: Table) -> Iterator[str]:
     """Yield the lines between the braces of a block."""
     for key, value in table.items():
-        name = key if _WORD.fullmatch(key) else hcl_string(key)
+        name = key if _WORD.fullmatch(key) else _quoted(key)
         if isinstance(value, Mapping):
             yield from block(name, value)
         elif key == REPEATED and isinstance(value, list):
@@ -44,7 +46,7 @@ def _value(value: object) -> list[str]:
     if isinstance(value, Mapping):
         return ["{", *_indented(statements(value)), "}"]
     if isinstance(value, str):
-        return [hcl_string(value)]
+        return [_quoted(value)]
     if not isinstance(value, list | tuple):
         text = json.dumps(value)
         return [hcl_string(text) if parse_hcl("", f"number = {text}").faults else text]  # such as 1e+300
@@ -55,14 +57,25 @@ def _value(value: object) -> list[str]:
     return ["[", *_indented(line for *lines, last in items for line in (*lines, f"{last},")), "]"]
 
 
+def _quoted(text: str) -> str:
+    """Return a text in quotes, such that no part of it looks like a placeholder."""
+    parts, at = [], 0
+    for mark in placeholders.MARK.finditer(text):
+        if not text.startswith(("${", "%{"), mark.start()):  # HCL has escapes of its own for these
+            parts += [hcl_string(text[at : mark.start()])[1:-1], placeholders.escape(mark)]
+            at = mark.end()
+    return '"' + "".join(parts) + hcl_string(text[at:])[1:]
+
+
 def _heredoc(value: object) -> list[str]:
-    """Return a text of whole lines as a heredoc; nothing if that would change the text, or hide a character."""
+    """Return a text of whole lines as a heredoc; nothing if that would change the text, hide a character, or cause a warning."""
     if not (isinstance(value, str) and value.endswith("\n") and re.sub("[\n\t]", "", value).isprintable()):
         return []
     if "\ufffd" in value:  # the reader of files takes it for a wrong encoding
         return []
     text = f"<<-EOF\n{textwrap.indent(value, _INDENT)}EOF"
-    return text.split("\n") if parse_hcl("", f"text = {text}").values == {"text": value} else []
+    read = parse_hcl("", f"text = {text}")
+    return text.split("\n") if read.values == {"text": value} and not read.placeholders else []
 
 
 def _indented(lines: Iterator[str]) -> Iterator[str]:

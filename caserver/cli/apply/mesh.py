@@ -18,9 +18,11 @@ from caserver.cli.apply.plan import Declared, Difference, Kind, OfAnyKind, Plan
 from caserver.cli.apply.policies import Policies
 from caserver.cli.apply.services import Services
 from caserver.cli.calls.api import CallFailed
+from caserver.cli.printers.output import as_json
 from caserver.common.settings.document import SUFFIXES, Document, read_declarations
 from caserver.common.settings.sources import Keys, Settings, files_in
-from caserver.common.text.fields import Fault
+from caserver.common.text import placeholders
+from caserver.common.text.fields import Fault, fold
 from caserver.errors import ErrorCode
 
 # In the order of their writes. A service may need a new setting of the CA, and policies decide the caller's access.
@@ -45,16 +47,17 @@ class Mesh:
 
     declarations: dict[str, dict[str, Declared[OfAnyKind]]] = field(default_factory=dict)  # only the declared kinds
     gaps: list[str] = field(default_factory=list)  # why the files may lack objects that they should have
+    warnings: list[str] = field(default_factory=list)  # others, about the files themselves
     faults: Faults = field(default_factory=Faults)
 
     def warnings_alone(self) -> list[str]:
         """Return the warnings that need no cluster."""
         found = (kind.warnings_alone(self.declarations) for kind in self._kinds())
-        return [*self.gaps, *(text for texts in found for text in texts)]
+        return [*self.gaps, *self.warnings, *(text for texts in found for text in texts)]
 
     def plan(self, cluster: Cluster, *, prunes: bool) -> Plan:
         """Compare the files with a cluster; FaultyConfig if it would refuse any change."""
-        plan = Plan(cluster, self.declarations, warnings=list(self.gaps))
+        plan = Plan(cluster, self.declarations, warnings=[*self.gaps, *self.warnings])
         for kind in self._kinds():
             stored = kind.stored(cluster)
             differences = []
@@ -99,6 +102,7 @@ def read_mesh(paths: Sequence[str]) -> Mesh:
     for document in found:
         for fault in document.faults:
             mesh.faults.add(fault, document.name)
+        mesh.warnings += (each.warning for each in document.placeholders if fold(each.key) != fold(hcl.TEMPLATE))
         if not _read_file(mesh, Block(document, (), document.values, mesh.faults)):
             mesh.gaps.append(f"{document.name}: declares nothing")
     for kind in KINDS:
@@ -150,6 +154,15 @@ def exported(cluster: Cluster) -> dict[str, hcl.Table]:
             blocks = kind.exported({name: stored[name].value for name in sorted(stored)})
             found[kind.key] = blocks if kind.is_named else blocks.get("", kind.without_objects)
     return found
+
+
+def as_json_file(content: Mapping[str, hcl.Table]) -> str:
+    """Return the text of ``exported``, with escapes for what would look like a placeholder or a wrong encoding."""
+    lines = as_json(content).replace("\ufffd", r"\ufffd").split("\n")
+    return "\n".join(
+        line if line.lstrip().startswith(f'"{hcl.TEMPLATE}":') else placeholders.MARK.sub(placeholders.escape, line)
+        for line in lines
+    )
 
 
 def as_hcl(content: Mapping[str, hcl.Table]) -> str:

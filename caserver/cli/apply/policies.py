@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from caserver.cli.access.rule_names import wildcard_names
 from caserver.cli.apply.blocks import Block
 from caserver.cli.apply.cluster import Cluster, Guard, Stored
 from caserver.cli.apply.hcl import Table
@@ -48,9 +49,10 @@ class Policies(Kind[Policy, Policy]):
         return policy
 
     def warnings_alone(self, declarations: Mapping[str, Mapping[str, Declared[Policy]]]) -> list[str]:
-        """Warn of the name of the built-in policy. It is no fault, because a cluster may have renamed that policy."""
+        """Warn of wildcards, and of the name of the built-in policy: a cluster may have renamed that policy."""
         declared = declarations[self.key].get(MANAGEMENT_NAME)
-        return [f"{declared.block.origin}: {MANAGEMENT_NAME} {_BUILT_IN}"] if declared else []
+        wildcards = [text for each in declarations[self.key].values() for text in _wildcards(each)]
+        return [f"{declared.block.origin}: {MANAGEMENT_NAME} {_BUILT_IN}", *wildcards] if declared else wildcards
 
     def stored(self, cluster: Cluster) -> dict[str, Stored[Policy]]:
         """Read each policy by itself, because the list has no rules."""
@@ -83,6 +85,7 @@ class Policies(Kind[Policy, Policy]):
             else:
                 reason = f"-prune would take {lost} away from your own token; declare the policy, or use another token"
                 plan.refusals.append((change.title, reason))
+            plan.warnings += _wildcards(difference.declared) if difference.declared else ()
             plan.writes.append(Write(change, partial(_write, plan.cluster, difference)))
         plan.access += tokens.changes(done)
         deleted = (found for found in differences if found.wanted is None)
@@ -90,6 +93,10 @@ class Policies(Kind[Policy, Policy]):
             plan.warnings.append(
                 f"tokens lose these policies for good, even if a later run creates them again: {first_few(used)}"
             )
+
+
+def _wildcards(declared: Declared[Policy]) -> list[str]:
+    return [f"{declared.block.origin}: {text}" for text in wildcard_names(declared.value.rules)]
 
 
 def _edit(difference: _Difference) -> dict[str, Policy | None]:

@@ -8,12 +8,12 @@ from collections.abc import Mapping
 
 from caserver.cli.apply import report
 from caserver.cli.apply.cluster import Cluster
-from caserver.cli.apply.mesh import Mesh, as_hcl, exported, read_mesh
+from caserver.cli.apply.mesh import Mesh, as_hcl, as_json_file, exported, read_mesh
 from caserver.cli.apply.plan import Change, Plan
 from caserver.cli.calls.retries import is_refusal
 from caserver.cli.frame.flags import DRY_RUN, CommandFailed, Parsed, UsageError
 from caserver.cli.printers import progress
-from caserver.cli.printers.output import as_json, complain, listed_faults, say, say_now, warning
+from caserver.cli.printers.output import complain, listed_faults, say, say_now, warning
 from caserver.cli.printers.results import DRY_RUN_DONE, conclude
 from caserver.cli.printers.streams import OutputFailed
 from caserver.common.text.fields import FaultyConfig
@@ -28,7 +28,7 @@ def export(parsed: Parsed, environ: Mapping[str, str]) -> None:
     content = exported(Cluster(parsed, environ))
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(encoding="utf-8")  # files are read like this, whatever the locale is
-    say(as_json(content).replace("\ufffd", r"\ufffd") if parsed.text("format") == "json" else as_hcl(content))
+    say(as_json_file(content) if parsed.text("format") == "json" else as_hcl(content))
 
 
 def apply(parsed: Parsed, environ: Mapping[str, str]) -> int:

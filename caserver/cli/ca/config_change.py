@@ -17,7 +17,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import DRY_RUN, Command, CommandFailed, Flag, Kind, Parsed, UsageError
-from caserver.cli.printers.output import complain
+from caserver.cli.printers.output import complain, warn_of_placeholder
 from caserver.common.text import forms, untrusted_json
 from caserver.common.text.fields import fold, nearest, with_go_durations
 from caserver.common.text.text_files import NotAPath, checked_path, content_kind
@@ -38,8 +38,10 @@ def _set_config(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter
     name = parsed.text("config-file")
     if not name:
         raise CommandFailed(Phrase("The flag -config-file is missing"))
+    text = text_of(name, "config file")
+    warn_of_placeholder(name, text)
     try:
-        body = _configuration_body(text_of(name, "config file"), force=parsed.switch(WITHOUT_CROSS_SIGNING.name))
+        body = _configuration_body(text, force=parsed.switch(WITHOUT_CROSS_SIGNING.name))
     except ValueError as exc:
         raise ActionFailed(Action("parse config file"), exc) from exc
     route = routes.PUT_CA_PLAN if parsed.switch(DRY_RUN.name) else routes.PUT_CA_CONFIGURATION
@@ -101,6 +103,7 @@ def _setting(word: str) -> tuple[str, object]:
         if fold(key) in _PEM_KEYS and (ignored := forms.ignored(text)):
             complain(f"Warning: {value[1:]}: {ignored}")
         return key, text
+    warn_of_placeholder(key, value)
     if value and ("." in key or fold(key) == fold("KeyLabel")):  # texts that may look like numbers
         return key, value
     if _NUMBER.fullmatch(value):

@@ -15,6 +15,7 @@ from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
 from caserver.cli.printers.progress import write_above
 from caserver.cli.printers.streams import flush
+from caserver.common.text import placeholders
 from caserver.common.text.quoting import printable, printable_lines
 
 if TYPE_CHECKING:
@@ -52,6 +53,11 @@ def warning(text: str) -> str:
     """Return the line of a warning."""
     label = paint("Warning:", Colour.WARNING)
     return f"{label} {text}"
+
+
+def warn_of_placeholder(name: str, text: str) -> None:
+    """Print a warning if the text of a flag or a setting has an unfilled part of a template."""
+    placeholders.warn_of(text, lambda problem: warn([f"{name}: {problem}"]))
 
 
 def warn(warnings: list[str]) -> None:

@@ -1,7 +1,7 @@
 """Read configuration files, HCL or JSON, as nested mappings with the line of every key.
 
-HCL is read as Consul reads it (version 1 of the language), except that interpolation is refused. Messages give positions
-and names of keys but never quote other text: it may be a secret.
+HCL is read as Consul reads it (version 1 of the language), except that interpolation is refused. Messages give positions,
+names of keys and placeholders, but never quote other text: it may be a secret.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import json
 import re
 import sys
 import textwrap
+from array import array
 from bisect import bisect_right
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -18,8 +19,9 @@ from typing import cast
 
 from msgspec import Struct, field, structs
 
-from caserver.common.text import untrusted_json
+from caserver.common.text import placeholders, untrusted_json
 from caserver.common.text.fields import Fault
+from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import Unreadable, read_text
 
 KeyPath = tuple[str, ...]
@@ -31,9 +33,10 @@ _FAULTS_MAX = 100  # of one text; each repeats its key, which can be long
 # Of a file that declares objects. A cluster stores 16 MiB of rules, in which a block takes over 100 bytes, and a key 10.
 BLOCKS_MAX = 200_000  # also for the items of one list
 KEYS_MAX = 2_000_000
+ITEMS_MAX = 1_000_000  # of all lists together
 _CONFLICT = r"(?:<{7}|={7}|>{7}|\|{7})(?=\s|$)"  # git's marks, at the beginning of a line
 _RESOLVE = "resolve the merge conflict, and remove its marks"
-_LEADING_KEY = re.compile(r'^([ \t]*+)"?([\w-]++)"?[ \t]*+(?:[={:"]|\w+ *+\{)', re.MULTILINE)
+_LEADING_KEY = re.compile(r'^\{?([ \t]*+)"?([\w-]++)"?[ \t]*+(?:[={:"]|\w+ *+\{)', re.MULTILINE)
 _TOO_DEEP = ("nested too deeply", "a configuration has only a few levels")
 _TOKENS = r"""
       (?P<skip> (?> (?: [ \t\r\n]++ | \#[^\n]*+ | //[^\n]*+ | /\*(?s:.*?)\*/ )+ ) )
@@ -42,6 +45,7 @@ _TOKENS = r"""
     | (?P<word> (?:-[ ]++(?=[0-9]))? [\w-][\w.+-]* )
     | (?P<sign> [][{}()=:,] )
 """
+_COMMENT_LINE = re.compile(r"^[ \t]*+(?:#|//).*", re.MULTILINE)  # of the rules in a heredoc
 _BRACED = r"\$\{[^{}\\\n]*+\}"  # may hold quotes
 _INTEGER = re.compile(r"-?[0-9]{1,18}")
 _FLOAT = re.compile(r"-?[0-9]{1,18}(\.[0-9]{1,18})?([eE][+-]?[0-9]{1,2})?")
@@ -67,6 +71,13 @@ _UNFINISHED = {
 }
 
 
+class Placeholder(Struct, frozen=True):
+    """A text that looks like an unfilled part of a template. Some keys take such texts, so the caller decides."""
+
+    key: str  # the last one of its path
+    warning: str
+
+
 class Document(Struct, frozen=True):
     """The content of one file. If there are faults, ``values`` holds the readable part."""
 
@@ -75,6 +86,7 @@ class Document(Struct, frozen=True):
     lines: Mapping[KeyPath, int] = field(default_factory=dict)  # line of each key; empty for JSON
     faults: tuple[Fault, ...] = ()
     apparent_keys: tuple[str, ...] = ()  # of declarations that cannot be read: the keys on the least indented lines
+    placeholders: tuple[Placeholder, ...] = ()
 
     __repr__ = object.__repr__  # hides the secrets
 
@@ -85,7 +97,12 @@ def read(path: Path, *, file_format: str | None = None) -> Document:
     text = _text_of(path, suffix, MAX_BYTES)
     if isinstance(text, Document):
         return text
-    return parse_json(name, text, max_values=MAX_BYTES) if suffix == ".json" else parse_hcl(name, text, is_file=True)
+    if suffix != ".json":
+        return parse_hcl(name, text, is_file=True)
+    found, reader = parse_json(name, text, max_values=MAX_BYTES), _HCL(name, text, is_file=True)
+    if found.values:
+        reader.scan_json()
+    return structs.replace(found, placeholders=tuple(reader.placeholders))
 
 
 def read_declarations(path: Path, *, listed: Collection[str], limit: int) -> Document:
@@ -102,8 +119,9 @@ def read_declarations(path: Path, *, listed: Collection[str], limit: int) -> Doc
         if suffix == ".hcl":
             found = _read(str(path), reader)
         else:
-            lines = reader.lines_of_json()  # first, because it limits the memory
-            found = structs.replace(parse_json(str(path), text, max_values=limit), lines=lines)
+            reader.scan_json()  # first, because it limits the memory
+            found = parse_json(str(path), text, max_values=limit)
+            found = structs.replace(found, lines=reader.lines, placeholders=tuple(reader.placeholders))
     except _TooMany as exc:
         found = _failed(str(path), f"has more than {exc}, which no cluster can store", "check what has written it")
     return found if found.values else structs.replace(found, apparent_keys=_apparent_keys(text))
@@ -200,7 +218,7 @@ def _read(name: str, reader: _HCL) -> Document:
         return Document(name, faults=(*reader.faults, exc.fault))
     except RecursionError:
         return _failed(name, *_TOO_DEEP)
-    return Document(name, values, reader.lines, tuple(reader.faults))
+    return Document(name, values, reader.lines, tuple(reader.faults), placeholders=tuple(reader.placeholders))
 
 
 def _failed(name: str, problem: str, remedy: str) -> Document:
@@ -234,12 +252,16 @@ class _HCL:
 
     def __init__(self, name: str, text: str, *, is_file: bool) -> None:
         self._name, self._text, self._is_file = name, text, is_file
-        self._line_ends = [found.start() for found in re.finditer("\n", text)]
+        self._line_ends = array(
+            "I", (found.start() for found in re.finditer("\n", text))
+        )  # a list needs 40 bytes a line
         self._at = 0  # offset behind the current token
         self._token = _Token(_END, "", 0)
         self._blocks: set[KeyPath] = set()
         self.lines: dict[KeyPath, int] = {}
         self.faults: list[Fault] = []
+        self.placeholders: list[Placeholder] = []
+        self._is_json = False
 
     def file(self) -> dict[str, object]:
         """Read the whole text."""
@@ -247,6 +269,13 @@ class _HCL:
         values: dict[str, object] = {}
         self._statements(values, (), end=_END)
         return values
+
+    def scan_json(self) -> None:
+        """Find the lines and the placeholders of valid JSON, which is nearly a value of HCL."""
+        self._is_json = True
+        with suppress(_SyntaxFault, RecursionError):
+            self._advance()
+            self._value(())
 
     # Tokens
 
@@ -392,6 +421,7 @@ class _HCL:
             case "string":
                 return self._unescaped(token, path)
             case "heredoc":
+                self._note_placeholders(_COMMENT_LINE.sub("", token.text), self._line(token.at) + 1, path)
                 return token.text
             case "(":
                 value = self._value(path)
@@ -425,7 +455,22 @@ class _HCL:
         return None
 
     def _unescaped(self, token: _Token, path: KeyPath) -> str:
-        return _ESCAPE.sub(lambda found: self._escape(found, self._line(token.at), path), token.text[1:-1])
+        text = token.text[1:-1]
+        if placeholders.MARK.search(text):
+            unescaped = text if self._is_json else text.replace("$${", " ").replace("%%{", " ")
+            self._note_placeholders(unescaped, self._line(token.at), path)
+        return _ESCAPE.sub(lambda found: self._escape(found, self._line(token.at), path), text)
+
+    def _note_placeholders(self, text: str, line: int, path: KeyPath) -> None:
+        """Note the first placeholder of each line of a text, as it stands in the file."""
+        at = len(DIRECTORY) if self._is_file and begins_with_directory(text) else 0
+        while len(self.placeholders) < _FAULTS_MAX and (mark := placeholders.MARK.search(text, at)):
+            line += text.count("\n", at, mark.start())
+            keep = f'To keep the text, write its "{mark[0]}" as {placeholders.escape(mark)}, in quotes'
+            warning = f"{self._place(line, path)}: {placeholders.problem(mark)}. {keep}"
+            self.placeholders.append(Placeholder("".join(path[-1:]), printable(warning)))
+            if (at := text.find("\n", mark.start())) < 0:
+                return
 
     def _escape(self, found: re.Match[str], line: int, path: KeyPath) -> str:
         short, long, simple, doubled = found.groups()
@@ -434,7 +479,7 @@ class _HCL:
         if self._is_file and found.start() == 0 and begins_with_directory(found.string):
             return found[0]
         if found[0][0] != "\\":
-            self._fault(line, path, "interpolation is not evaluated", "write $${ for the characters ${")
+            self._fault(line, path, "interpolation is not evaluated", "write the value, or $${ for the characters ${")
             return ""
         if simple in _SIMPLE_ESCAPES:
             return _SIMPLE_ESCAPES[simple]
@@ -445,9 +490,11 @@ class _HCL:
         return ""
 
     def _fault(self, line: int, path: KeyPath, problem: str, remedy: str) -> None:
-        where = f"{self._name}:{line}"
         if len(self.faults) < _FAULTS_MAX:
-            self.faults.append(Fault(f"{where}: {'.'.join(path)}" if path else where, problem, remedy))
+            self.faults.append(Fault(self._place(line, path), problem, remedy))
+
+    def _place(self, line: int, path: KeyPath) -> str:
+        return f"{self._name}:{line}: {'.'.join(path)}" if path else f"{self._name}:{line}"
 
 
 class _Declarations(_HCL):
@@ -456,14 +503,7 @@ class _Declarations(_HCL):
     def __init__(self, name: str, text: str, listed: Collection[str]) -> None:
         super().__init__(name, text, is_file=False)
         self._listed = listed
-        self._block_count = self._key_count = 0
-
-    def lines_of_json(self) -> Mapping[KeyPath, int]:
-        """Return the lines of the keys in valid JSON, which is nearly a value of HCL."""
-        with suppress(_SyntaxFault, RecursionError):
-            self._advance()
-            self._value(())
-        return self.lines
+        self._block_count = self._key_count = self._item_count = 0
 
     def _outer_table(self, target: dict[str, object], path: KeyPath, line: int) -> dict[str, object]:
         self._blocks.add(path)  # an empty block of the same kind may follow
@@ -474,6 +514,9 @@ class _Declarations(_HCL):
     def _item(self, path: KeyPath, earlier: int, line: int) -> KeyPath:
         if earlier >= BLOCKS_MAX:
             raise _TooMany(f"{BLOCKS_MAX:,} items in one list")
+        self._item_count += 1
+        if self._item_count > ITEMS_MAX:
+            raise _TooMany(f"{ITEMS_MAX:,} items in its lists")
         item = (*path, str(earlier + 1))
         if len(self.lines) < KEYS_MAX // 2:  # to save memory, later items have the line of their list
             self.lines[item] = line

@@ -39,6 +39,8 @@ _SECRETS = ("cluster_secret", "encrypt", "private_key", "token", "secret_id", "p
 _SECRET_KEYS = frozenset(map(fold, _SECRETS))
 # Kubernetes sets such variables in every container if a Service is called "caserver".
 _SERVICE_LINK = re.compile(r"(^|_)(SERVICE_(HOST|PORT)(_\w+)?|PORT(_\d+_(TCP|UDP)\w*)?)$")
+# Keys of commands, also those of Consul. Their shells and programs have templates of their own.
+_COMMAND = re.compile(r"exec(_roots)?|\w+_(command|with)|args|handler")
 _KINDS = (  # by the end of a dotted key
     (re.compile(r"(^|[._])(file|dir|directory|module)$|(^|\.)ca_path$"), Kind.WRITE),
     (re.compile(r"(^|\.)socket$"), Kind.SOCKET),
@@ -209,6 +211,7 @@ def _overlay_file(settings: Settings, path: Path, file_format: str | None) -> No
 def _overlay(settings: Settings, read: document.Document, directory: Path | None = None) -> None:
     settings.faults.extend(read.faults)
     settings.incomplete = settings.incomplete or bool(read.faults)
+    settings.warnings += (each.warning for each in read.placeholders if not _COMMAND.fullmatch(each.key))
 
     def origin(key: KeyPath) -> str:
         line = read.lines.get(key)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from pathlib import Path
 
+from caserver.common.text import placeholders
 from caserver.common.text.fields import go_spelling
 
 Warn = Callable[[str], object]
@@ -53,6 +54,8 @@ def read(kind: Kind | None, text: str, warn: Warn) -> str:
     """Return one value in its plain spelling; Misread. To read the result again changes nothing."""
     if kind in _TAKE_BLANKS and text != text.strip():
         warn("white space at the beginning or end counts as part of the value; check quotes, and line ends (CRLF)")
+    if kind in _TAKE_PLACEHOLDERS:
+        placeholders.warn_of(text, warn)
     return _READERS[kind](text, warn) if kind in _READERS else text
 
 
@@ -152,6 +155,7 @@ def _audience(text: str, warn: Warn) -> str:
 READ_PATHS = (Kind.READ, Kind.INPUT)
 WRITTEN_PATHS = (Kind.WRITE, Kind.OUTPUT, Kind.BINARY_OUTPUT)
 _TAKE_BLANKS = (*READ_PATHS, *WRITTEN_PATHS, Kind.SOCKET, Kind.SERVICE, Kind.AUDIENCE)  # no later check refuses them
+_TAKE_PLACEHOLDERS = (Kind.SERVICE, Kind.IDENTITY, Kind.AUDIENCE)  # as above
 _LISTED = (Kind.WORD, Kind.SERVICE, Kind.TRUST_DOMAIN, Kind.HOST, Kind.ADDRESS)
 _READERS: Mapping[Kind | None, Callable[[str, Warn], str]] = {
     Kind.CONTENT: _content,

@@ -121,10 +121,59 @@ def test_a_path_instead_of_a_certificate_is_named(faults, settings):
         ("a.hcl", "", 'service "s{}" {{}}\n', "200,000 blocks"),
         ("a.hcl", 'service "s" { dns_names = [', '"{}",', "200,000 items in one list"),
         ("a.json", '{\n"service": {\n', ' "s{}": {{}},\n', "200,000 blocks"),
+        ("a.hcl", 'service "s" { dns_names = [', "[1,1,1,1,1,1,1,1,1],", "1,000,000 items in its lists"),
+        ("a.json", '{"service": [', "[[],[],[],[],[],[],[]],", "1,000,000 items in its lists"),
     ],
-    ids=["blocks", "items", "JSON"],
+    ids=["blocks", "items", "JSON", "many lists", "many lists in JSON"],
 )
 def test_a_file_beyond_the_size_of_any_cluster_is_refused(faults, name, start, piece, limit):
     (fault,) = faults(start + "".join(map(piece.format, range(BLOCKS_MAX + 1))), name)
 
     assert f"{name}: has more than {limit}" in fault
+
+
+@pytest.fixture
+def warnings(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def validating(files):
+        """Return the warnings about a directory with these files."""
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text if isinstance(text, str) else json.dumps(text))
+        assert main(["validate", "-format=json", "."], {}) == 0
+        found = json.loads(capsys.readouterr().out)["Warnings"]
+        return [each for each in found if not each.startswith("cluster_secret: not set")]
+
+    return validating
+
+
+@pytest.mark.parametrize(
+    ("files", "start"),
+    [
+        ({"a.hcl": SERVER.replace("/d", "/{{ env }}")}, 'a.hcl:1: data_dir: "{{ env }}"'),
+        ({"a.hcl": SERVER, "b.json": {"data_dir": "/${ENV}"}}, 'b.json:1: data_dir: "${ENV}"'),
+        ({"a.hcl": SERVER, "b.json": {"data_dir": "${dir}/${dir}"}}, 'b.json:1: data_dir: "${dir}"'),
+        ({"a.hcl": WORKLOAD.replace('"web"', '"{{name}}"')}, 'a.hcl:2: "{{name}}"'),
+        ({"a.hcl": WORKLOAD.replace("/web", "/$SECRET")}, 'a.hcl:3: workload.web.directory: "$..."'),
+        ({"a.hcl": SIGNER, "b.json": {"token_file": "/$(POD)"}}, 'b.json:1: token_file: "$(POD)"'),
+    ],
+)
+def test_a_placeholder_in_the_file_of_a_program_causes_a_warning(warnings, files, start):
+    (warning,) = (each for each in warnings(files) if "plain text" in each)
+
+    assert warning.startswith(f"{start} counts as plain text")
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"a.hcl": SERVER, "b.json": {"data_dir": "${dir}/data"}},
+        {"a.hcl": SERVER + 'client_addr = "{{ GetInterfaceIP \\"lo\\" }}"'},
+        {"a.hcl": SERVER.replace("/d", "/$${a}")},
+        {"a.json": {"workload": {"web": {"directory": "/w", "exec": ["sh", "-c", "echo ${PID} {{.ID}}"]}}}},
+    ],
+    ids=["directory", "address", "escaped", "command"],
+)
+def test_a_template_that_is_meant_causes_no_warning(warnings, files):
+    assert "plain text" not in "".join(warnings(files))

@@ -114,7 +114,7 @@ def test_any_text_survives_a_quoted_string(text: str) -> None:
         ("a = 1 + 2", "x:1:7: unexpected character; check quotes, commas and braces up to here"),
         ("a = 10s", "x:1: a: neither a number nor true or false; put text in quotes"),
         ("a = }", 'x:1:5: unexpected "}", expected a value; check quotes, commas and braces up to here'),
-        ('a = "${b}"', "x:1: a: interpolation is not evaluated; write $${ for the characters ${"),
+        ('a = "${b}"', "x:1: a: interpolation is not evaluated; write the value, or $${ for the characters ${"),
         (
             'a = "x\ny"',
             r"x:1:5: the text has no closing quote on its line; write \n for a line break, or use a heredoc (<<EOF)",
