@@ -20,13 +20,16 @@ from caserver.cli.apply.services import Services
 from caserver.cli.calls.api import CallFailed
 from caserver.cli.printers.output import as_json
 from caserver.common.settings.document import SUFFIXES, Document, read_declarations
+from caserver.common.settings.skipped import Skipped
 from caserver.common.settings.sources import Keys, Settings, files_in
 from caserver.common.text import placeholders
 from caserver.common.text.fields import Fault, fold
+from caserver.common.text.quoting import printable
 from caserver.errors import ErrorCode
 
 # In the order of their writes. A service may need a new setting of the CA, and policies decide the caller's access.
 KINDS: tuple[Kind[OfAnyKind, OfAnyKind], ...] = (CASettings(), Services(), JWTIssuer(), AuthMethods(), Policies())
+_KEYS = Keys((), (), (), others=[kind.key for kind in KINDS])
 _FILE_MAX = 32 << 20  # bytes; enough for the export of a cluster at its limits
 # Keys that show the file of a program.
 OF_SERVERS = frozenset({"data_dir", "peer", "connect"})
@@ -47,6 +50,7 @@ class Mesh:
 
     declarations: dict[str, dict[str, Declared[OfAnyKind]]] = field(default_factory=dict)  # only the declared kinds
     gaps: list[str] = field(default_factory=list)  # why the files may lack objects that they should have
+    skipped: list[Skipped] = field(default_factory=list)  # may declare objects, or belong to something else
     warnings: list[str] = field(default_factory=list)  # others, about the files themselves
     faults: Faults = field(default_factory=Faults)
 
@@ -66,12 +70,21 @@ class Mesh:
                     differences.append(difference)
                 else:
                     plan.undeclared.append((kind.key, difference.name))
+            plan.refusals += self._protected(kind, [each.name for each in differences if each.declared is None])
             if differences:
                 kind.plan(plan, differences, stored)
         for title, reason in plan.refusals:
             self.faults.add(Fault(title, reason))
         self.faults.require_none()
         return plan
+
+    def _protected(self, kind: Kind[OfAnyKind, OfAnyKind], deleted: Sequence[str]) -> Iterator[tuple[str, str]]:
+        """Yield a refusal for each deleted object that a skipped file names. That file has probably been moved or renamed."""
+        for entry in self.skipped if deleted else ():
+            for name, file in entry.naming(deleted, _FILE_MAX).items():
+                reason = f"-prune would delete it, but it may be declared in {file}, which is skipped"
+                remedy = "To delete the object, name the files instead of their directory"
+                yield hcl.heading(kind.key, name), printable(f"{reason}, because {entry.reason}. {remedy}")
 
     def _kinds(self) -> list[Kind[OfAnyKind, OfAnyKind]]:
         return [kind for kind in KINDS if kind.key in self.declarations]
@@ -94,9 +107,9 @@ def _differences(
 
 def read_mesh(paths: Sequence[str]) -> Mesh:
     """Read files, and the files in directories; FaultyConfig with all faults."""
-    listing = Settings(Keys((), (), ()))
+    listing = Settings(_KEYS)
     found = documents(paths, listing)
-    mesh = Mesh(gaps=listing.warnings)
+    mesh = Mesh(gaps=listing.warnings, skipped=listing.skipped, warnings=[each.warning for each in listing.skipped])
     for fault in listing.faults:
         mesh.faults.add(fault)
     for document in found:
@@ -115,7 +128,7 @@ def documents(paths: Sequence[str], listing: Settings | None = None) -> list[Doc
     """Read the files. A broken link in a directory is a fault, so that -prune does not delete the objects of its file."""
     links = (link for path in paths for link in sorted(Path(path).glob("[!.]*")) if link.suffix in SUFFIXES)
     broken = (link for link in links if not os.path.exists(link))  # noqa: PTH110 - never raises
-    files = dict.fromkeys((*files_in(paths, listing or Settings(Keys((), (), ()))), *broken))
+    files = dict.fromkeys((*files_in(paths, listing or Settings(_KEYS)), *broken))
     return [read_declarations(path, listed=[hcl.REPEATED], limit=_FILE_MAX) for path in files]
 
 

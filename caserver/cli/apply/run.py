@@ -102,11 +102,11 @@ class _Run:
         if mesh.gaps and self._parsed.switch("prune"):
             remedy = "To delete all objects of a kind, declare the kind with an empty block, such as: policy {}"
             heading = "Nothing has changed, because -prune would delete the objects of an emptied or skipped file:"
-            raise CommandFailed("\n    ".join([heading, *mesh.gaps]) + f"\n{remedy}")
+            raise CommandFailed("\n    ".join([heading, *mesh.gaps, *mesh.warnings]) + f"\n{remedy}")
         if not mesh.declarations:  # a pipeline would pass without comparing anything
             heading = "Nothing has changed, because nothing is declared:"
             remedy = "`caserver export` prints a file to begin with."
-            raise CommandFailed("\n    ".join([heading, *mesh.gaps]) + f"\n{remedy}")
+            raise CommandFailed("\n    ".join([heading, *mesh.gaps, *mesh.warnings]) + f"\n{remedy}")
         return mesh
 
     def _planned(self, mesh: Mesh) -> Plan:

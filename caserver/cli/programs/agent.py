@@ -86,7 +86,7 @@ COMMANDS = (
         usage="[options] FILE_OR_DIRECTORY...",
         arguments=Kind.READ,
         description="Check a configuration without starting a server. The command reads files, options and environment as "
-        "`caserver server` does, and reports all faults at once. It also checks the files of a workload agent or the signer, and those for `caserver apply`.",
+        "`caserver server` does, and reports all faults at once. It also checks the files of a workload agent or the signer, those for `caserver apply`, and the rules of a policy.",
         example="caserver validate /etc/caserver/node1.hcl",
         flags=(
             ("Output", (Flag("quiet", "Print nothing if the configuration is valid.", takes=Takes.NOTHING), _FORMAT)),

@@ -13,7 +13,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from msgspec import Struct, field
 from caserver.common.settings import document
 from caserver.common.settings.document import DIRECTORY, KeyPath, begins_with_directory
 from caserver.common.settings.paths import closed_directory
+from caserver.common.settings.skipped import Skipped, skipped_in
 from caserver.common.text import values
 from caserver.common.text.fields import Fault, fold, nearest
 from caserver.common.text.quoting import last_argument
@@ -58,6 +59,11 @@ class Keys(Struct, frozen=True):
     open_tables: Collection[str]  # tables with any keys, in any spelling; JSON in the environment
     renamed: Mapping[str, str] = field(default_factory=dict)  # former name of a scalar -> its name
     deny_lists: Collection[str] = ()  # lists from which a later source cannot remove an item
+    others: Collection[str] = ()  # keys that only a file can set
+
+    def outermost(self) -> set[str]:
+        """Return the keys that begin a statement of a file."""
+        return {key.partition(".")[0] for key in (*self.scalars, *self.open_tables, *self.others)}
 
 
 class Settings(Struct):
@@ -68,6 +74,7 @@ class Settings(Struct):
     origins: dict[KeyPath, str] = field(default_factory=dict)
     faults: list[Fault] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
+    skipped: list[Skipped] = field(default_factory=list)
     incomplete: bool = False
 
     __repr__ = object.__repr__  # hides the secrets
@@ -174,12 +181,23 @@ def gather(
         settings.merge(tuple(name.split(".")), value, _constant("flag"))
     for number, text in enumerate(pieces, 1):
         _overlay(settings, document.parse_hcl("-hcl" if len(pieces) == 1 else f"-hcl (number {number})", text))
+    if settings.skipped:  # an entry that a setting names, such as the data directory, has another purpose
+        named = {os.path.realpath(text) for text in _texts_in(settings.values) if "\0" not in text}
+        settings.warnings += (each.warning for each in settings.skipped if os.path.realpath(each.path) not in named)
     return settings
 
 
+def _texts_in(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, Mapping):
+        yield from (text for each in value.values() for text in _texts_in(each))
+
+
 def files_in(paths: Sequence[str], settings: Settings, file_format: str | None = None) -> list[Path]:
-    """Return the files, and those in the directories. ``settings`` gets the faults and warnings."""
+    """Return the files, and those in the directories. ``settings`` gets the faults, the warnings and what is skipped."""
     found: list[Path] = []
+    directories: list[Path] = []
     for name in paths:
         path = Path(name)
         if closed_directory(path) or not path.is_dir():
@@ -198,6 +216,9 @@ def files_in(paths: Sequence[str], settings: Settings, file_format: str | None =
         if not inside:
             settings.warnings.append(f"{name}: contains no *.hcl or *.json file")
         found.extend(inside)
+        directories.append(path)
+    for path in directories:
+        settings.skipped += skipped_in(path, found, settings.keys.outermost())
     return found
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,9 +21,9 @@ _SECRET_FILES = ("token_file", "join_file", "bearer_token_file", "jwt_file", "ke
 CREDENTIALS = ("token_file", "login", "join", "state_dir")
 
 
-def file_keys(settings: Iterable[Setting]) -> Keys:
+def file_keys(settings: Sequence[Setting]) -> Keys:
     """Return the keys of a program that takes no settings from environment variables."""
-    return Keys(scalars=(), lists=keys_of(settings, Shape.LIST), open_tables=())
+    return Keys(scalars=(), lists=keys_of(settings, Shape.LIST), open_tables=(), others=keys_of(settings))
 
 
 def read_access(top: Fields, client: ClientSettings, token_file: Path | None = None) -> Access:

@@ -27,9 +27,9 @@ _UNNAMED = frozenset({"acl", "operator", "keyring", "mesh", "peering"})
 _NAMED = frozenset({"agent", "event", "identity", "key", "node", "query", "service", "session"})
 _SCOPES = frozenset({"namespace", "partition"})  # of Consul Enterprise; the free edition skips their blocks
 _PREFIX = "_prefix"
-_KNOWN = _UNNAMED | {name + ending for name in _NAMED | _SCOPES for ending in ("", _PREFIX)}
+RESOURCES = _UNNAMED | {name + ending for name in _NAMED | _SCOPES for ending in ("", _PREFIX)}
 _SUPPORTED = frozenset({"acl", "operator", "agent", "node", "service"})
-_IN_RULES = {"policy", "intentions", "sentinel"}
+IN_RULES = {"policy", "intentions", "sentinel"}
 
 _Table = Mapping[str, list[Any]]  # key -> each value that it was given
 
@@ -82,9 +82,9 @@ class _Reader:
 
     def read(self, key: str, values: list[Any]) -> None:
         """Read all statements with one key."""
-        if key not in _KNOWN:
-            near = nearest(key, _KNOWN)
-            hint = f'did you mean "{near}"?' if near else "known are " + ", ".join(sorted(_KNOWN))
+        if key not in RESOURCES:
+            near = nearest(key, RESOURCES)
+            hint = f'did you mean "{near}"?' if near else "known are " + ", ".join(sorted(RESOURCES))
             self.faults.append(f"{_FAILED}{_quoted(key)} is not a resource; {hint}")
         elif key in _UNNAMED:
             self._unnamed(key, self._single(key, values))
@@ -110,13 +110,13 @@ class _Reader:
 
     def _named(self, key: str, name: str, rule: _Table) -> None:
         shown = _quoted(name)
-        for member in sorted(rule.keys() - _IN_RULES):
+        for member in sorted(rule.keys() - IN_RULES):
             self.faults.append(f"{_FAILED}{key} {shown} has an unknown member {_quoted(member)}; use policy")
         access = self._single(f"the policy of {key} {shown}", rule.get("policy", [None]))
         allowed = (*_ACCESS, LIST) if key.removesuffix(_PREFIX) == "key" else _ACCESS
         if _is_one_of(access, allowed):
             self._grant(key, str(access), name)
-        elif access is not None or rule.keys() <= _IN_RULES:  # otherwise the unknown member is the cause
+        elif access is not None or rule.keys() <= IN_RULES:  # otherwise the unknown member is the cause
             self.faults.append(f"Invalid {key} policy: {_quoted(access)} for {shown}; use {', '.join(allowed)}")
         for each in rule.get("intentions", ()):
             if each is not None and not _is_one_of(each, ("", *_ACCESS)):

@@ -177,3 +177,88 @@ def test_a_placeholder_in_the_file_of_a_program_causes_a_warning(warnings, files
 )
 def test_a_template_that_is_meant_causes_no_warning(warnings, files):
     assert "plain text" not in "".join(warnings(files))
+
+
+@each_kind
+@pytest.mark.parametrize("name", ["more/b.hcl", "b.hcl.disabled", "b.yaml", "b.conf", "b.txt"])
+def test_skipped_settings_are_named(warnings, text, name):
+    (warning,) = (each for each in warnings({"a.hcl": text, name: text}) if "skipped" in each)
+
+    assert warning.startswith(f"{name.partition('/')[0]}: skipped, because")
+
+
+@pytest.mark.parametrize("text", [SERVER, WORKLOAD, SIGNER])
+def test_a_broken_link_in_the_directory_of_a_program_is_named(warnings, tmp_path, text):
+    (tmp_path / "b.hcl").symlink_to("gone")
+
+    assert "b.hcl: skipped, because it is no regular file, or a broken link; repair or remove it" in warnings(
+        {"a.hcl": text}
+    )
+
+
+def test_the_files_of_a_program_itself_are_not_taken_for_skipped_settings(warnings):
+    files = {
+        "a.hcl": 'state_dir = "${dir}/state"\n' + WORKLOAD,
+        "state/joined.json": {"servers": []},
+        "ca.pem": key_pem("ec-256"),
+        "audit.log": '{"time":"now","servers":1}',
+    }
+
+    assert "skipped" not in "".join(warnings(files))
+
+
+@pytest.fixture
+def said(tmp_path, capsys, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    def validating(files, code=1):
+        for name, text in files.items():
+            (tmp_path / name).write_text(text)
+        assert main(["validate", *files], {}) == code
+        return capsys.readouterr().err
+
+    return validating
+
+
+@pytest.mark.parametrize(
+    "text",
+    ['service "web" { policy = "write" }', 'acl = "write"', 'operator = "read"\nservice_prefix "" { policy = "read" }'],
+)
+def test_the_rules_of_a_policy_are_checked_as_rules(said, text):
+    assert "checked as the rules of a policy" in said({"a.hcl": text}, 0)
+    assert "a.hcl: Invalid" in said({"a.hcl": text.replace("write", "wrte").replace("read", "red")})
+
+
+def test_rules_get_their_faults_and_warnings(said):
+    assert 'unknown member "polcy"' in said({"a.hcl": 'service "web" { polcy = "write" }'})
+    assert 'did you mean "operator"' in said({"a.hcl": 'operatr = "read"'})
+    assert "protects nothing" in said({"a.hcl": 'service "${var.x}" { policy = "deny" }'}, 0)
+    assert "protects nothing" in said({"a.json": '{"service": {"pay*": {"policy": "deny"}}}'}, 0)
+
+
+def test_a_signer_without_servers_is_no_mesh(said):
+    assert "servers: missing" in said({"a.hcl": 'service "web" { accounts = ["shop/web"] }'})
+
+
+def test_a_service_of_the_mesh_stays_one_with_a_key_of_another_kind(said):
+    assert "known keys are dns_names" in said({"a.hcl": 'service "web" { ttl = "1h", policy = "write" }'})
+
+
+@pytest.mark.parametrize(
+    ("text", "command"),
+    [
+        ('{"Provider": "consul", "Config": {"LeafCertTTL": "1h"}}', "config replace -dry-run -config-file=a.json"),
+        ('{"BoundIssuer": "a", "JWKSURL": "https://a.example"}', "auth-methods create -name=NAME -config=@a.json"),
+    ],
+)
+def test_a_file_that_only_servers_can_check_is_named_with_its_command(said, text, command):
+    err = said({"a.json": text})
+
+    assert (f"caserver {command}" in err, "unknown key" in err) == (True, False)
+
+
+def test_files_of_two_kinds_are_told_apart(said):
+    note = "Note: b.hcl is a file for `caserver apply`, but was checked as a file of a workload agent"
+
+    assert note in said({"a.hcl": WORKLOAD, "b.hcl": MESH})
+    assert "Note:" not in said({"a.hcl": WORKLOAD, "b.hcl": 'log_level = "loud"'})
