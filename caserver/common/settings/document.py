@@ -124,6 +124,8 @@ def read_declarations(path: Path, *, listed: Collection[str], limit: int) -> Doc
             found = structs.replace(found, lines=reader.lines, placeholders=tuple(reader.placeholders))
     except _TooMany as exc:
         found = _failed(str(path), f"has more than {exc}, which no cluster can store", "check what has written it")
+    except RecursionError:  # the rest was not counted, and the reader of JSON would go deeper
+        found = _failed(str(path), *_TOO_DEEP)
     return found if found.values else structs.replace(found, apparent_keys=_apparent_keys(text))
 
 
@@ -271,9 +273,9 @@ class _HCL:
         return values
 
     def scan_json(self) -> None:
-        """Find the lines and the placeholders of valid JSON, which is nearly a value of HCL."""
+        """Find the lines and the placeholders of valid JSON, which is nearly a value of HCL; RecursionError."""
         self._is_json = True
-        with suppress(_SyntaxFault, RecursionError):
+        with suppress(_SyntaxFault):
             self._advance()
             self._value(())
 

@@ -132,6 +132,12 @@ def test_a_file_beyond_the_size_of_any_cluster_is_refused(faults, name, start, p
     assert f"{name}: has more than {limit}" in fault
 
 
+def test_deep_nesting_ends_the_reading_of_json(faults):
+    text = '{"service": ' + "[" * 600 + "]" * 600 + ", not read"
+
+    assert faults(text, "a.json") == ["a.json: nested too deeply; a configuration has only a few levels"]
+
+
 @pytest.fixture
 def warnings(tmp_path, capsys, monkeypatch):
     monkeypatch.chdir(tmp_path)
