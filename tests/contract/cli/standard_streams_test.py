@@ -17,6 +17,8 @@ from caserver.cli.frame.verbs import VERBS
 from caserver.common.text import pem
 from caserver.server.node.archive import read_meta
 from tests.testkit.api.acl_world import MASTER
+from tests.testkit.api.logging_in import fresh
+from tests.testkit.builders import jwts
 from tests.testkit.cli import at_leader
 
 world = at_leader.world
@@ -127,6 +129,16 @@ async def test_a_piped_token_is_only_its_secret(run, tmp_path):
     assert secret.decode().strip() not in said
     await run("cert web -token-file=/dev/stdin", input=secret)
     assert list(tmp_path.iterdir()) == []
+
+
+async def test_a_login_pipes_its_token(run, world, tmp_path):
+    await run(f"auth-methods create -name=m -config={shlex.quote(json.dumps(jwts.config()))}")
+    await run("binding-rules create -method=m -bind-name=web")
+    (tmp_path / "jwt").write_text(jwts.sign(fresh(world)))
+
+    secret, _ = await run("login -method=m -bearer-token-file=jwt -token-sink-file=-")
+
+    await run("cert web -token-file=/dev/stdin", input=secret)
 
 
 async def test_json_keeps_standard_output(run, tmp_path):
