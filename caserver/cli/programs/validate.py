@@ -25,8 +25,8 @@ from caserver.server.config.device_settings import missing_parts
 _GUESS = "Note: these files were checked as those of a server, because no readable key shows their kind."
 _AS_RULES = "Note: each file was checked as the rules of a policy. For `caserver apply`, put rules into a block policy."
 _CHECKED_BY = {
-    FileKind.CA_CONFIG: "caserver config replace -dry-run -config-file={}",
-    FileKind.AUTH_CONFIG: "caserver auth-methods create -name=NAME -config=@{}",
+    FileKind.CA_CONFIG: "run: caserver config replace -dry-run -config-file={}",
+    FileKind.AUTH_CONFIG: "give it as -config=@{}, as `caserver auth-methods create -h` shows",
 }
 
 
@@ -62,8 +62,8 @@ def _warnings(parsed: Parsed, environ: Mapping[str, str]) -> Sequence[str]:
     if kind is FileKind.RULES:
         return _check_rules(paths)
     if kind in _CHECKED_BY:
-        command = _CHECKED_BY[kind].format(shlex.quote(again[0]))
-        raise InvalidConfig(f"{again[0]}: is {kind.value}, which only the servers can check; run: {command}")
+        remedy = _CHECKED_BY[kind].format(shlex.quote(again[0]))
+        raise InvalidConfig(f"{again[0]}: is {kind.value}, which only the servers can check; {remedy}")
     if kind is FileKind.SIGNER:
         return signer.read_settings(paths, environ, runs_here=False).warnings
     return workload.read_settings(paths, client=client_settings(parsed, environ)).warnings

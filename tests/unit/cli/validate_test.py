@@ -254,7 +254,7 @@ def test_a_service_of_the_mesh_stays_one_with_a_key_of_another_kind(said):
     ("text", "command"),
     [
         ('{"Provider": "consul", "Config": {"LeafCertTTL": "1h"}}', "config replace -dry-run -config-file=a.json"),
-        ('{"BoundIssuer": "a", "JWKSURL": "https://a.example"}', "auth-methods create -name=NAME -config=@a.json"),
+        ('{"BoundIssuer": "a", "JWKSURL": "https://a.example"}', "auth-methods create -h"),
     ],
 )
 def test_a_file_that_only_servers_can_check_is_named_with_its_command(said, text, command):
