@@ -238,7 +238,8 @@ class Completion(Struct, frozen=True):
             self.reader.fault(
                 "AuthMethod",
                 f"Type {quoted(auth.type)} is not known" if auth.type else "has no Type",
-                f"use one of {known}",
+                f"use one of {known}; for any other login, let Vault Agent write the token to a file, "
+                "and give TokenFile instead of AuthMethod",
                 f"auth method {quoted(auth.type)} is not supported",
             )
             return

@@ -352,6 +352,16 @@ class TestRefused:
     def test_the_first_line_is_consuls(self, config: dict[str, object], heading: str):
         assert refusal(config).splitlines()[0] == PREFIX + heading
 
+    @pytest.mark.parametrize("kind", ["aws", "gcp", "azure", "alicloud", "ldap"])
+    def test_a_login_that_only_consul_has_names_its_replacement(self, kind: str):
+        config = {"Address": URL, **PATHS, "AuthMethod": {"Type": kind, "Params": {"role": "ca"}}}
+        with pytest.raises(InvalidConfig) as at_the_start:
+            seeded(config)
+
+        for said in (refusal(config), at_the_start.value.detail):
+            assert f'auth method "{kind}" is not supported' in said
+            assert "let Vault Agent write the token to a file, and give TokenFile instead of AuthMethod" in said
+
     @pytest.mark.parametrize(
         ("config", "message"),
         [
