@@ -16,6 +16,7 @@ UNENFORCED = {
 
 # Dotted table ("" is the top level) -> keys. Any value is accepted.
 IGNORED: dict[str, frozenset[str]] = {
+    # token_dirs limits the files of a login to Vault. Here connect.file_dir does, and without it no file is read.
     "": frozenset(
         """
         acl_enable_key_list_policy advertise_addr_ipv4 advertise_addr_ipv6 advertise_addr_wan advertise_addr_wan_ipv4
@@ -25,7 +26,7 @@ IGNORED: dict[str, frozenset[str]] = {
         disable_http_unprintable_char_filter disable_keyring_file disable_kv_key_validation disable_remote_exec
         disable_update_check discard_check_output discovery_max_stale dns_config domain enable_agent_tls_for_checks
         enable_central_service_config enable_debug enable_local_script_checks enable_script_checks enable_syslog
-        enable_xds_load_balancing encrypt encrypt_verify_incoming encrypt_verify_outgoing experiments
+        enable_xds_load_balancing encrypt encrypt_verify_incoming encrypt_verify_outgoing experiments feature_gates
         federation_state_anti_entropy_sync_interval gossip_lan gossip_wan leave_on_terminate license_path locality
         log_file log_rotate_bytes log_rotate_duration log_rotate_max_files max_query_time node_id node_meta
         non_voting_server partition peering pid_file primary_datacenter primary_gateways primary_gateways_interval
@@ -34,8 +35,8 @@ IGNORED: dict[str, frozenset[str]] = {
         rejoin_after_leave reporting retry_interval retry_interval_wan retry_max retry_max_wan rpc segment segments
         serf_lan serf_lan_allowed_cidrs serf_wan serf_wan_allowed_cidrs server server_name server_rejoin_age_max service
         services session_ttl_min skip_leave_on_interrupt snapshot_agent syslog_facility tagged_addresses telemetry
-        translate_wan_addrs ui ui_content_path ui_dir use_streaming_backend verify_incoming_rpc verify_outgoing
-        verify_server_hostname watches xds
+        token_dirs translate_wan_addrs ui ui_content_path ui_dir use_streaming_backend verify_incoming_rpc
+        verify_outgoing verify_server_hostname watches xds
         """.split()  # noqa: SIM905 - a hundred quoted words hide the typing mistake that a plain list shows
     ),
     "addresses": frozenset({"dns", "grpc", "grpc_tls"}),

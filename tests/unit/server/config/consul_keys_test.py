@@ -26,6 +26,15 @@ def test_keys_of_later_versions_are_ignored(tmp_path: Path, key: str) -> None:
     assert config.warnings == (f"ignored settings of Consul, which have no meaning here: {key}",)
 
 
+def test_feature_gates_are_ignored_and_token_dirs_opens_no_directory(tmp_path: Path) -> None:
+    text = f'token_dirs = "{tmp_path}"\nfeature_gates {{ bootstrap = {{ routing = "enabled" }} }}'
+
+    config = load(SERVER, text, at=tmp_path)
+
+    assert config.warnings == ("ignored settings of Consul, which have no meaning here: feature_gates, token_dirs",)
+    assert config.connect.file_dir is None
+
+
 @pytest.mark.parametrize("key", ["http_config.read_timeout", "http_config.idle_timeout", "limits.request_limits"])
 def test_a_limit_that_is_not_enforced_has_its_own_warning(tmp_path: Path, key: str) -> None:
     (warning,) = load(SERVER, flags={key: "1"}, at=tmp_path).warnings
