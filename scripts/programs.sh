@@ -47,6 +47,7 @@ conda_programs=(
     'vault vault-2.0.1 vault=2.0.1' # the tests of the provider "vault" run against OpenBao, and again against this
     'kube-apiserver kubernetes-1.34.3 kubernetes-server=1.34.3 kubernetes-client=1.34.3'
     'helm helm-4.2.0 kubernetes-helm=4.2.0'
+    'tofu opentofu-1.11.5 opentofu=1.11.5 terraform-provider-consul=2.23.0'
 )
 export PATH=$PATH:/usr/sbin:/sbin
 for entry in "${conda_programs[@]}"; do

@@ -32,7 +32,7 @@ for word; do
 done""",
     "bin/micromamba": f"""
 echo micromamba >>"$HOME/calls"
-case $8 in kubernetes-helm*) name=helm ;; kubernetes-*) name=kube-apiserver ;; *) name=${{8%=*}} ;; esac
+case $8 in kubernetes-helm*) name=helm ;; kubernetes-*) name=kube-apiserver ;; opentofu*) name=tofu ;; *) name=${{8%=*}} ;; esac
 [ -z "$OFFLINE" ] && new=$5/bin/$name && {NEW_PROGRAM}""",
     "scripts/consul": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/consul/usr/bin/consul && {NEW_PROGRAM}',
     "scripts/opencryptoki": f'[ -z "$OFFLINE" ] && new=$HOME/.cache/caserver/opencryptoki/usr/sbin/pkcsslotd && {NEW_PROGRAM}',
@@ -82,7 +82,7 @@ def machine(tmp_path: Path) -> Machine:
 @pytest.mark.quick(cases=1)
 @pytest.mark.parametrize("arguments", [("all",), ("slow",), ("stories",), ("e2e",), ("unit", "tests/fault/")])
 def test_root_gets_all_programs_once(machine: Machine, arguments: tuple[str, ...]) -> None:
-    assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", *["micromamba"] * 3])
+    assert machine.test(*arguments) == ("", ["apt-get update", "apt-get install", *["micromamba"] * 4])
     assert (machine.home / "helper").read_text() == f"{machine.home}/scripts/no-services/invoke-rc.d\n"
     assert machine.test(*arguments) == ("", [])
 
@@ -165,7 +165,7 @@ def test_a_machine_without_apt_gets_the_names(machine: Machine) -> None:
 
     advice, calls = machine.test("all")
 
-    assert calls == ["micromamba"] * 3
+    assert calls == ["micromamba"] * 4
     assert "packages for: chromium nginx" in advice
 
 
@@ -179,7 +179,7 @@ def test_an_unknown_package_does_not_keep_the_others_away(machine: Machine) -> N
 def test_a_failed_attempt_is_repeated_only_in_ci_or_after_a_day(machine: Machine) -> None:
     advice, calls = machine.test("all", OFFLINE="yes")
 
-    assert len(advice.splitlines()) == 8
+    assert len(advice.splitlines()) == 9
     assert machine.test("all", OFFLINE="yes") == (advice, [])
     assert machine.test("all", "--fail-on-skip", OFFLINE="yes") == (advice, calls)
     os.utime(machine.home / ".cache/caserver/missing-programs", (0, 0))
