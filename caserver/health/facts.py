@@ -60,6 +60,7 @@ class Condition(NamedTuple):
     blocked_paths: tuple[str, ...] = ()  # http_config.block_endpoints
     write_from: tuple[str, ...] = ()  # http_config.allow_write_http_from
     shared: tuple[SharedValue, ...] = ()  # release 0.5.0 tells none
+    datacenter: str = ""  # the same
     former_datacenter: str = ""  # while leaves from before a change of its datacenter can be valid
 
 

@@ -239,6 +239,7 @@ def test_answers_stay_the_same_or_doctor_has_named_the_server(site, setting):
         assert f"the setting {key} (" in difference
         assert {" on ca1, ca2", " on ca3"} == set(re.findall(r" on ca[^;)]+", difference))
         for token in site.tokens(site.first) - site.usual["tokens"]:
+            assert "has become a further management token" in site.odd.log
             site.restart({})
             site.first.request("DELETE", f"/v1/acl/token/{token}", token=MANAGEMENT).json()
     else:
@@ -259,6 +260,44 @@ def test_a_lost_line_changes_no_spiffe_id(site):
     reloaded = site.odd.put("/v1/agent/reload", token=MANAGEMENT)
     assert (reloaded.status, "datacenter" in reloaded.text) == (200, False)
     assert site.findings() == set()
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["transfer", "lost leader"])
+def test_a_server_with_another_datacenter_hands_the_leadership_over(site, is_lost):
+    second = site.cluster.node("ca2")
+    site.lead(site.first)
+    site.restart({"datacenter": "west"})
+    site.settle()
+    site.type("cluster", "transfer-leader", "-id=ca3")
+    site.cluster.wait_for_log("handing the leadership over", site.odd)
+    if is_lost:
+        site.lead(second)
+        site.cluster.kill(second)
+
+    for _ in range(3):
+        site.type("cluster", "transfer-leader", "-id=ca3")
+        assert site.answers(site.first) == site.usual
+
+    if is_lost:
+        site.cluster.start(second)
+    site.restart({})
+
+
+def test_a_value_that_the_acl_mode_implies_is_no_difference(site):
+    site.lead(site.first)
+    site.restart({"connect.authorize_default": "deny"})
+
+    assert site.settle() == set()
+
+
+def test_a_reload_asks_for_the_restart_that_applies_a_setting_of_connect(site):
+    site.lead(site.first)
+    site.restart({})
+    settings = json.loads(site.settings)
+    settings["connect"]["authorize_default"] = "allow"
+    site.odd.config_file.write_text(json.dumps(settings))
+
+    assert "restart the agent to use it" in site.odd.put("/v1/agent/reload", token=MANAGEMENT).text
 
 
 def test_a_corrected_replacement_leaves_no_warning(site):

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.known_keys import SHARED_KEYS
 from caserver.server.state.machine.rows import require_rows
+from caserver.server.state.stored.acl import ACLMode
 
 
 class OwnSettings(NamedTuple):
@@ -15,6 +16,7 @@ class OwnSettings(NamedTuple):
 
     config: AgentConfig
     creates_token: bool = False  # its ``initial_management`` becomes a token when this server leads
+    acl_mode: ACLMode | None = None  # in force; None: unknown
 
 
 class Comparison(NamedTuple):
@@ -31,10 +33,18 @@ def _https_port(own: OwnSettings) -> str | None:
     return None if port is None or shares_machine else str(port)
 
 
+def _authorize_default(own: OwnSettings) -> str:
+    """Without the setting, the ACL mode decides."""
+    value, mode = own.config.connect.authorize_default, own.acl_mode
+    if value is None and mode is not None:
+        value = "deny" if mode.enabled and not mode.default_allow else "allow"
+    return f'"{value}"' if value else "not set"
+
+
 COMPARISONS: Mapping[str, Comparison] = {
     "datacenter": Comparison(
         lambda own: f'"{own.config.datacenter}"',
-        "some workload agents may get no leaves, and an election can change the SPIFFE IDs",
+        "a server that differs from the leader may get no leaves for its clients",
     ),
     "performance.raft_multiplier": Comparison(
         lambda own: str(own.config.raft_multiplier), "a fast server may start an election while a slow one still leads"
@@ -47,7 +57,7 @@ COMPARISONS: Mapping[str, Comparison] = {
         "a client that trusts the HTTPS certificate of one server may refuse the others",
     ),
     "connect.authorize_default": Comparison(
-        lambda own: f'"{value}"' if (value := own.config.connect.authorize_default) else "not set",
+        _authorize_default,
         "one server may allow a connection that another one denies",
     ),
     "acl.tokens.initial_management": Comparison(

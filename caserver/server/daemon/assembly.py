@@ -48,6 +48,7 @@ from caserver.server.authority.upkeep.forecast import https_certificate, own_htt
 from caserver.server.authority.writes import Write
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.config.agent_config import AgentConfig
+from caserver.server.config.comparisons import OwnSettings
 from caserver.server.daemon.acl_upkeep import ACLUpkeep
 from caserver.server.daemon.backup_guard import BackupGuard, OwnBackups
 from caserver.server.daemon.backup_schedule import BackupSchedule
@@ -61,6 +62,7 @@ from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.sealed_values import SecretComparer, SnapshotKeys
 from caserver.server.keys.token_key import TokenKey
 from caserver.server.node.conditions import Conditions, Renaming
+from caserver.server.node.datacenter_guard import DatacenterGuard
 from caserver.server.node.gate import NodeGate
 from caserver.server.node.inventory import Inventory
 from caserver.server.node.leaf_cache import LeafCache
@@ -245,8 +247,7 @@ def assemble(
         authority=authority,
         key_sets=key_sets,
         leader=lambda: leader,
-        settings=settings,
-        creates_token=lambda: tokens.creates_initial,
+        own_settings=lambda: OwnSettings(settings(), tokens.creates_initial, gate.mode),
         renaming=renaming,
         try_secret=try_secret,
         of_server=lambda: (*health.own_faults(), *of_parts(named=True)),
@@ -290,7 +291,10 @@ def assemble(
         begin_write=partial(Write, log=audited_log, gate=gate, clock=clock),
         gate=gate,
     )
-    execute = guard.of_leader(audit.of_leader(dispatcher.execute))
+    datacenters = DatacenterGuard(
+        log, own=config.datacenter, ask=conditions.datacenter_of, transfer=raft.transfer_leadership, clock=clock
+    )
+    execute = guard.of_leader(datacenters.of_leader(audit.of_leader(dispatcher.execute)))
     leader: LeaderClient = leader_type(
         log,
         execute=execute,
@@ -424,11 +428,13 @@ def assemble(
         "list watch": health.watch_list,
         "expiry watch": health.watch_expiry,
         "clock watch": lambda: authority.clock_guard.watch(raft.transfer_leadership),
+        "datacenter watch": datacenters.run,
         "key watch": reach.run,
         "audit watch": lambda: audit.watch(log, clock, raft.transfer_leadership),
     }
-    for_peer = partial(_for_peer, execute, log, raft)
-    return Server(node, gate, tokens, authority, dispatcher, for_peer, background, schedule, guard)
+    return Server(
+        node, gate, tokens, authority, dispatcher, partial(_for_peer, execute, log, raft), background, schedule, guard
+    )
 
 
 def _https_expiries(

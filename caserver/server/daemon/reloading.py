@@ -268,8 +268,8 @@ def _with_first_configuration(current: ConnectSettings, fresh: ConnectSettings) 
 def _kept(name: str, current: AgentConfig, fresh: AgentConfig) -> KeptSetting:
     if name == "connect" and current.connect.pkcs11 != fresh.connect.pkcs11:
         name = "connect.pkcs11"
-    elif name == "connect" and current.connect.enabled != fresh.connect.enabled:
-        return KeptSetting.of(name, _remedy("connect.enabled"))
+    elif name == "connect" and _with_first_configuration(current.connect, fresh.connect) != fresh.connect:
+        return KeptSetting.of(name, Note(NoteCode.RESTART_SERVER, "restart the agent to use it"))
     return KeptSetting.of(_KEYS.get(name, name), _remedy(name))
 
 

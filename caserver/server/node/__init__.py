@@ -10,6 +10,7 @@ Begin with ``leaf_cache``.
   ``frames``: its encoding.
 * ``gate``: checks tokens on a follower, whose copy may be outdated.
   ``conditions``: each server's trials, and the age of faults. ``leader_trial``: whether a follower reaches its leader.
+* ``datacenter_guard``: keeps a server with another datacenter from signing.
 * ``receipts``: exchanges the records of holders. ``record_keeper``: when they go to the disk.
   ``record_file``: their file format.
 * ``survey``: caches the census of holders. ``inventory``: caches the list of services with leaves.

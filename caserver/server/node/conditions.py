@@ -17,7 +17,6 @@ from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
-from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.comparisons import COMPARISONS, OwnSettings, shared_values
 from caserver.server.node.leader_trial import LeaderTrial
 from caserver.server.node.to_leader import LeaderClient
@@ -45,8 +44,7 @@ class Conditions:
         authority: Authority,
         key_sets: KeySets,
         leader: Callable[[], LeaderClient],
-        settings: Callable[[], AgentConfig],
-        creates_token: Callable[[], bool],
+        own_settings: Callable[[], OwnSettings],
         renaming: Renaming | None,
         try_secret: Callable[[], Awaitable[None]] | None,
         of_server: Callable[[], Iterable[Fault]],
@@ -58,8 +56,7 @@ class Conditions:
         self._authority = authority
         self._key_sets = key_sets
         self._leader = leader
-        self._settings = settings
-        self._creates_token = creates_token
+        self._own_settings = own_settings
         self._renaming = renaming
         self._try_secret = try_secret
         self._of_server = of_server
@@ -76,8 +73,8 @@ class Conditions:
             await asyncio.gather(self._authority.try_signing(), *fetches, *openings)
         elif self._authority.ability.is_due:  # in the second after a start, an election or a change
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
-        settings = self._settings()
-        shared = shared_values(OwnSettings(settings, self._creates_token()))
+        own = self._own_settings()
+        settings, shared = own.config, shared_values(own)
         return Condition(
             server=self._log.leadership.node,
             is_leader=self._log.leadership.is_leader,
@@ -90,6 +87,7 @@ class Conditions:
             blocked_paths=settings.http.block_endpoints,
             write_from=tuple(map(str, settings.http.write_from)),
             shared=tuple(SharedValue(key, value, COMPARISONS[key].harm) for key, value in shared.items()),
+            datacenter=settings.datacenter,
             former_datacenter=self._former_datacenter(),
         )
 
@@ -109,6 +107,11 @@ class Conditions:
         except (CaserverError, TimeoutError):
             return None
         return answer.complete or answer.condition.read()
+
+    async def datacenter_of(self, server: str) -> str | None:
+        """Return the datacenter of another server; None if it does not answer, and empty if its release does not tell."""
+        condition = await self.of_other(server, ReadCondition(tries=False, names_methods=False))
+        return condition and condition.datacenter
 
     def for_older(self, found: Iterable[Fault]) -> list[Fault]:
         """Return the faults for the released routes: those of ``ready``, and the trials that have failed for long."""

@@ -152,7 +152,10 @@ class Tokens:
         Stores the mode of this server's settings if none is stored.
         """
         if (mode := self._gate.mode).enabled:
+            is_further = self.creates_initial
             await self._initialize(partial(submit, self._log), mode, self._settings().initial)
+            if is_further:
+                _log.warning("acl.tokens.initial_management of this server has become a further management token")
 
     @property
     def creates_initial(self) -> bool:
