@@ -272,6 +272,7 @@ class NoteCode(StrEnum):
     NAME_BARS_RETURN = "NameBarsReturn", "names"
     ROOT_VANISHES = "RootVanishes"
     HOST_VANISHES = "HostVanishes"
+    OWN_TOKEN_VANISHES = "OwnTokenVanishes", "accessor_id"
     DENIALS_RETURN = "DenialsReturn", "services"
     BACKUP_OF_OTHER_DATACENTER = "BackupOfOtherDatacenter", "saved present"
     RESTORED_CA_CANNOT_SIGN = "RestoredCACannotSign", "reason"

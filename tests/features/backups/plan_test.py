@@ -71,3 +71,16 @@ async def test_the_remedy_for_a_denial_that_returns_works(tmp_path):
         await place.run(next(line for line in printed.splitlines() if "denied again" in line).rpartition(": ")[2])
 
         assert not place.fleet.state.denied
+
+
+async def test_the_plan_warns_only_the_caller_whose_token_vanishes(tmp_path):
+    async with simulated(tmp_path) as place:
+        await place.run(f"caserver backup {tmp_path}/b.snap")
+        await place.run(f"caserver tokens create -policy-name=global-management -out={tmp_path}/new.token")
+        assert "your own token" not in await place.run(f"caserver restore -dry-run {tmp_path}/b.snap")
+        place.token = (tmp_path / "new.token").read_text().strip()
+
+        for flag in ("-dry-run", ""):
+            assert "your own token" in await place.run(f"caserver restore {flag} {tmp_path}/b.snap")
+
+        assert (await place.type(["tokens"])).code

@@ -60,11 +60,12 @@ async def put_snapshot(node: NodeView, call: Call) -> Reply:
         raise InvalidQuery("nothing was restored: for a dry run, use PUT /v1/snapshot/plan")
     wants_report = call.options.flag("report")
     await confirm(node)
+    token = node.gate.token(call.caller(node))  # now, because the restore can remove the token
     index, report = await node.backups.restore(
         call.caller(node), call.body, allow_unchecked=call.options.flag(UNCHECKED)
     )
     await reached(node, index)
-    return json_reply(node, call, RestoreReport.of(report)) if wants_report else Reply()
+    return json_reply(node, call, RestoreReport.of(report.for_caller(token))) if wants_report else Reply()
 
 
 async def plan_snapshot(node: NodeView, call: Call) -> Reply:
@@ -73,4 +74,5 @@ async def plan_snapshot(node: NodeView, call: Call) -> Reply:
     It has a path of its own, because an earlier release would ignore an option and restore.
     """
     await confirm(node)
-    return json_reply(node, call, RestoreReport.of(await node.backups.plan(call.body)))
+    report = await node.backups.plan(call.body)
+    return json_reply(node, call, RestoreReport.of(report.for_caller(node.gate.token(call.caller(node)))))

@@ -75,7 +75,7 @@ _Lister = Callable[[CAState, int], Iterable[Item]]  # gets the state and the tim
 
 def _root_items(state: CAState, _now: int) -> Iterator[Item]:
     for root in state.roots:
-        changed = f"{root.name}: its former intermediate or cross-signed certificates return"
+        changed = f"{root.name}: it gets another intermediate, or other cross-signed certificates"
         yield Item("root", root.id, root.name, root, _OF_ROOT, changed)
 
 

@@ -11,13 +11,14 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
 from caserver.common.text.quoting import first_few
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
-from caserver.remedies import run
+from caserver.remedies import outside, run, runbook
 from caserver.server.state.machine.claims import NO_GRANT, grants_of
 from caserver.server.state.machine.device_keys import keys_in_use, predates_destruction
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import barred_in, bars_of, name_bars_of, predates_removal
 from caserver.server.state.machine.restore_apply import predates_intermediate
 from caserver.server.state.machine.revocation import is_unfinished, job_of
+from caserver.server.state.stored.acl import Token
 from caserver.server.state.stored.custody import Keeper
 from caserver.server.state.stored.level_numbers import REMOVALS_LEVEL
 from caserver.server.state.stored.model import CAState
@@ -58,6 +59,16 @@ class RestoreReport(Struct, frozen=True):
 
     def __add__(self, other: RestoreReport) -> RestoreReport:
         return RestoreReport((*self.changes, *other.changes), (*self.warnings, *other.warnings))
+
+    def for_caller(self, token: Token | None) -> RestoreReport:
+        """Add a warning if the restore takes the token away with which it was requested."""
+        accessor_id = token.accessor_id if token else ""
+        if not any((each.kind, each.id, each.effect) == ("token", accessor_id, "vanishes") for each in self.changes):
+            return self
+        remedy = outside("use a management token from the time of the backup").given("after the restore")
+        remedy = remedy.otherwise(runbook("lost-token"), "if you have none")
+        text = f"your own token {accessor_id} vanishes; {remedy}"
+        return self + RestoreReport(warnings=(Note(NoteCode.OWN_TOKEN_VANISHES, text, accessor_id=accessor_id),))
 
 
 def restore_report(before: CAState, snapshot: CAState, after: CAState, now: int, *, is_own: bool) -> RestoreReport:
