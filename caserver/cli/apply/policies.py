@@ -85,7 +85,7 @@ class Policies(Kind[Policy, Policy]):
             else:
                 reason = f"-prune would take {lost} away from your own token; declare the policy, or use another token"
                 plan.refusals.append((change.title, reason))
-            plan.warnings += _wildcards(difference.declared) if difference.declared else ()
+            plan.warnings += _ineffective(difference.declared, plan.cluster) if difference.declared else ()
             plan.writes.append(Write(change, partial(_write, plan.cluster, difference)))
         plan.access += tokens.changes(done)
         deleted = (found for found in differences if found.wanted is None)
@@ -97,6 +97,14 @@ class Policies(Kind[Policy, Policy]):
 
 def _wildcards(declared: Declared[Policy]) -> list[str]:
     return [f"{declared.block.origin}: {text}" for text in wildcard_names(declared.value.rules)]
+
+
+def _ineffective(declared: Declared[Policy], cluster: Cluster) -> list[str]:
+    """Warn of rules that would neither permit nor protect anything in this cluster."""
+    datacenters = declared.value.datacenters
+    if not datacenters or cluster.datacenter in datacenters:
+        return _wildcards(declared)
+    return [f'{declared.block.origin}: the policy has no effect, because its datacenters lack "{cluster.datacenter}"']
 
 
 def _edit(difference: _Difference) -> dict[str, Policy | None]:

@@ -131,3 +131,10 @@ async def test_other_commands_warn_of_a_placeholder(site):
     ):
         assert f'"{placeholder}" counts as plain text' in (await site.run(*words, code=None)).err
     assert "plain text" not in (await site.run(*rule, "-selector=value.subject == a")).err
+
+
+@pytest.mark.parametrize(("datacenters", "count"), [(["dc1", "west"], 0), (["cd1"], 1)])
+async def test_a_policy_for_another_datacenter_is_named(site, datacenters, count):
+    warnings = await warnings_of(site, {"policy": {"dev": {"rules": rules("shop"), "datacenters": datacenters}}})
+
+    assert ["has no effect" in each for each in warnings] == [True] * count
