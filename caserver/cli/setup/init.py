@@ -311,7 +311,10 @@ def _require_usage(parsed: Parsed) -> None:
     if FORMER_FLAG.name in parsed.given and not restores:
         raise UsageError(f"-{FORMER_FLAG.name} needs -restore")
     if restores and sources != 1:
-        raise UsageError("-restore needs either -config-dir with the folder of a lost server, or -secret-file")
+        raise UsageError(
+            "-restore needs either -config-dir with the folder of a lost server, or -secret-file; for a snapshot of "
+            "Consul, see `caserver help consul`"
+        )
 
 
 def _require_empty(out: Path, remedy: str = "") -> None:
