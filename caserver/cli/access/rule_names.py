@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 from caserver.common.text import placeholders
 from caserver.errors import InvalidRequest
 from caserver.server.acl.policy_text import parse_rules
 from caserver.server.state.stored.acl import DENY, Grant
+
+_VARIABLE = re.compile(r"\$(?=\w)")  # too usual in other texts, such as passwords and patterns
 
 
 def unfilled_names(rules: str) -> Iterator[str]:
@@ -19,8 +22,10 @@ def unfilled_names(rules: str) -> Iterator[str]:
 
 
 def wildcard_names(rules: str) -> Iterator[str]:
-    """Yield a warning for each name with a star."""
+    """Yield a warning for each name with a star, or with a variable of a shell that is no known placeholder."""
     for grant in _grants(rules):
+        if not placeholders.MARK.search(grant.name) and (mark := _VARIABLE.search(grant.name)):
+            yield f"{_subject(grant)}: {placeholders.problem(mark)}"
         start, star, _ = grant.name.partition("*")
         if star:
             remedy = f"for all names that begin alike, write {grant.resource}_prefix {json.dumps(start)}"

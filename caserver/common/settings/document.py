@@ -469,8 +469,9 @@ class _HCL:
         while len(self.placeholders) < _FAULTS_MAX and (mark := placeholders.MARK.search(text, at)):
             line += text.count("\n", at, mark.start())
             keep = f'To keep the text, write its "{mark[0]}" as {placeholders.escape(mark)}, in quotes'
-            warning = f"{self._place(line, path)}: {placeholders.problem(mark)}. {keep}"
-            self.placeholders.append(Placeholder("".join(path[-1:]), printable(warning)))
+            key = "".join(path[-1:])
+            warning = f"{self._place(line, path)}: {placeholders.problem(mark, key)}. {keep}"
+            self.placeholders.append(Placeholder(key, printable(warning)))
             if (at := text.find("\n", mark.start())) < 0:
                 return
 

@@ -138,3 +138,23 @@ async def test_a_policy_for_another_datacenter_is_named(site, datacenters, count
     warnings = await warnings_of(site, {"policy": {"dev": {"rules": rules("shop"), "datacenters": datacenters}}})
 
     assert ["has no effect" in each for each in warnings] == [True] * count
+
+
+@pytest.mark.parametrize("name", ["$protected", "pay-$env", "$X"])
+async def test_a_variable_of_a_shell_in_a_rule_is_named(site, name):
+    (warning,) = await warnings_of(site, heredoc(rules(name)))
+
+    assert "probably protects nothing" in warning
+
+
+async def test_no_part_of_a_secret_is_quoted(site):
+    settings = site.file('data_dir = "/nowhere"\nacl { tokens { initial_management = "Zq$(hunter2)9" } }', "ca1.hcl")
+    whole = site.file('{"Config": {"Token": "Zq{{hunter2}}9"}}', "ca.json")
+
+    for words in (
+        ("validate", str(settings)),
+        ("config", "set", "-dry-run", "Token=Zq{{hunter2}}9"),
+        ("connect", "ca", "set-config", "-dry-run", f"-config-file={whole}"),
+    ):
+        printed = (await site.run(*words, code=None)).err
+        assert ("counts as plain text" in printed, "hunter2" in printed) == (True, False), printed
