@@ -350,12 +350,32 @@ def test_a_single_server_names_a_change_of_its_datacenter_until_it_is_undone(sin
     assert "datacenter" not in single.type("doctor")
 
 
+def test_the_return_of_a_datacenter_from_long_ago_is_a_change(single):
+    single.cluster.stop(single.node)
+    record = {"datacenter": "east", "renaming": {"former": "west", "at": 1_000_000_000}}
+    (single.node.data_dir / "last-start.json").write_text(json.dumps(record))
+
+    single.start(datacenter="west")
+
+    assert "DatacenterChanged" in single.type("doctor")
+
+
+def test_a_new_ca_ignores_the_record_of_a_former_one(single):
+    single.cluster.stop(single.node)
+    for file in {*single.node.data_dir.iterdir()} - {single.node.data_dir / "last-start.json"}:
+        file.unlink()
+
+    single.start()
+
+    assert single.datacenter() == "dc1"
+
+
 def test_a_restart_logs_each_shared_setting_that_has_changed(single):
     single.start(datacenter="east", default_intention_policy="deny", log_json=True)
 
     events = [json.loads(line).get("@message", "") for line in single.node.log.splitlines()]
     assert [each for each in events if "changed from" in each] == [
-        'connect.authorize_default: changed from not set to "deny"; it must be equal on all servers'
+        'connect.authorize_default: changed from not set to "deny" since the last start'
     ]
 
 

@@ -16,8 +16,10 @@ from caserver.server.config.comparisons import OwnSettings, shared_values
 from caserver.server.node.conditions import Renaming
 from caserver.server.raft.storage.data_dir import cluster_of
 from caserver.server.raft.storage.disk import replace_file
+from caserver.server.state.stored.model import Effective
 
 FILE = "last-start.json"
+_UNDO_WITHIN = Effective().leaf_ttl  # seconds; afterwards, services have usually got used to the other IDs
 
 _log = structlog.get_logger("caserver.agent")
 
@@ -58,7 +60,7 @@ def note_start(config: AgentConfig, last: LastStart | None, now: int) -> Renamin
             shared_values(OwnSettings(replace(config, datacenter=last.datacenter))) | last.shared
         ).items():
             if shared.get(key, former) != former:
-                _log.warning(f"{key}: changed from {former} to {shared[key]}; it must be equal on all servers")
+                _log.warning(f"{key}: changed from {former} to {shared[key]} since the last start")
         renaming = _renaming(last, config.datacenter, now)
     if config.data_dir is not None and (start := LastStart(config.datacenter, shared, renaming)) != last:
         record(config.data_dir, start)
@@ -68,7 +70,8 @@ def note_start(config: AgentConfig, last: LastStart | None, now: int) -> Renamin
 def _renaming(last: LastStart, datacenter: str, now: int) -> Renaming | None:
     if datacenter == last.datacenter:
         return last.renaming
-    is_undone = last.renaming is not None and last.renaming.former == datacenter
+    earlier = last.renaming
+    is_undone = earlier is not None and earlier.former == datacenter and now - earlier.at < _UNDO_WITHIN
     return None if is_undone else Renaming(last.datacenter, now)
 
 
