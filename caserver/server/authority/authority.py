@@ -160,7 +160,7 @@ class Authority:
         workers: Workers,
         datacenter: str,
         initial: CAConfiguration | None,
-        names_provider: Callable[[], bool],
+        names_provider: bool,
         gate: Gate,
         tokens: Tokens,
         census: TakeCensus,
@@ -177,7 +177,7 @@ class Authority:
     ) -> None:
         """``initial`` is the CA configuration for a new cluster; None: this server creates no CA, but serves an existing one.
 
-        ``names_provider`` returns whether the settings name the provider of ``initial``.
+        ``names_provider``: the settings name the provider of ``initial``.
         ``reissued`` returns how many leaves a rotation replaces, apart from ``pod_leaves``.
         ``withheld`` learns of each recorded leaf that nobody gets. ``download`` reaches the endpoints of partners.
         The leader stores the lasting facts in ``records``, such as the failures of agents.
@@ -475,7 +475,7 @@ class Authority:
         if initial is None or configuration is None:
             return
         stored = self._keys.configuration(configuration.stored)
-        if names := not_in_force(initial, stored, names_provider=self._names_provider()):
+        if names := not_in_force(initial, stored, names_provider=self._names_provider):
             _log.warning(
                 f"ca_config: {', '.join(names)}: this server's settings differ from the configuration in force and are "
                 "ignored; change the CA with `caserver config replace`"

@@ -6,7 +6,6 @@ It runs on the server that has received the backup, before the first piece goes 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -19,7 +18,9 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.plan_texts import name_warnings
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.ca_settings.comparison import SettingChange, changes
-from caserver.server.ca_settings.configuration import with_present_credentials
+from caserver.server.ca_settings.configuration import with_connection_of
+from caserver.server.ca_settings.provider_settings import ProviderSettings
+from caserver.server.providers.ports import TrialResult
 from caserver.server.state.stored.model import CAState, Configuration
 from caserver.server.state.views.restore_report import Difference, RestoreReport
 
@@ -31,20 +32,40 @@ class RestoredCA:
         self._keys = keys
         self._trials = trials
 
-    def configuration(self, cluster: CAState, snapshot: CAState) -> Configuration | None:
-        """Return the configuration of the snapshot, with the cluster's credentials if address and paths are the same.
+    async def choose(self, before: CAState, after: CAState) -> tuple[Configuration | None, RestoreReport]:
+        """Return the configuration for a restore with the result ``after``, and what the plan says about that choice.
 
-        An operator who replaces a credential revokes the former one, so its return would stop all signing.
+        It is the first candidate that signs a trial leaf. If none does, it is the first one, with a warning.
         """
-        saved, present = snapshot.configuration, cluster.configuration
-        if saved is None or present is None:
-            return saved
-        with suppress(Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
-            stored = with_present_credentials(
-                saved.stored, present.stored, self._keys.configuration, self._keys.providers
-            )
+        tried = []
+        for configuration in self._candidates(before.configuration, after.configuration):
+            state = replace(after, configuration=configuration)
+            tried.append((state, await self._trials.try_state(state)))
+            if not tried[-1][1].failure:
+                break
+        state, result = tried[0] if tried[-1][1].failure else tried[-1]
+        kept = tuple(self._kept(after.configuration, state.configuration))
+        return state.configuration, RestoreReport(kept, tuple(_signing_warnings(before, state, result)))
+
+    def _candidates(self, present: Configuration | None, saved: Configuration | None) -> list[Configuration | None]:
+        """Prefer the present credentials for the same address and paths, because the former ones are usually revoked."""
+        if saved is None or present is None or saved.stored.provider != present.stored.provider:
+            return [saved]
+        try:
+            old, new = (self._keys.configuration(each.stored).settings for each in (saved, present))
+        except (Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
+            return [saved]
+
+        def connected(wanted: ProviderSettings) -> Configuration:
+            own = [key for key, value in wanted.values.items() if value != new.values[key]]
+            stored = with_connection_of(saved.stored, present.stored, self._keys.providers, apart_from=own)
             return replace(saved, stored=stored)
-        return saved
+
+        if old.would_leak(new):  # the former address must not get the present content of a file
+            return [connected(old.at_address_of(new) or new)]
+        if old.place == new.place and old.with_credentials_of(new) is not None:
+            return [connected(new), saved]
+        return [saved]
 
     def report(self, before: CAState, after: CAState, now: int) -> RestoreReport:
         """Return the settings that change, with the warnings that ``config set`` would give about names."""
@@ -58,32 +79,27 @@ class RestoredCA:
         warnings = name_warnings(after, present.stored.effective, restored.stored.effective, now)
         return RestoreReport(tuple(Difference("setting", *row, "changes") for row in rows), tuple(warnings))
 
-    def kept(self, saved: Configuration | None, prepared: Configuration | None) -> Iterator[Difference]:
-        """Yield the settings of a snapshot that ``configuration`` has replaced."""
-        for each in self._changes(saved, prepared) if saved and prepared else ():
+    def _kept(self, saved: Configuration | None, chosen: Configuration | None) -> Iterator[Difference]:
+        for each in self._changes(saved, chosen) if saved and chosen else ():
             yield Difference("setting", each.key, "the cluster keeps its present value", "stays away")
-
-    async def try_signing(self, before: CAState, after: CAState) -> RestoreReport:
-        """Have the restored provider sign a trial leaf, and warn if it cannot."""
-        result = await self._trials.try_state(after)
-        is_new = _signer(before) != _signer(after)
-        if result.failure:
-            fault = Fault.of("SigningFails", result.failure)
-            text = f"after the restore, the CA cannot sign: {fault.text}"
-            if is_new and after.active_root and after.active_root.custody.is_at_provider:
-                text += ". If a setting of the provider is outdated, correct it afterwards with `caserver config set`"
-            return RestoreReport(warnings=(Note(NoteCode.RESTORED_CA_CANNOT_SIGN, text, reason=fault.reason),))
-        if result.unchecked and is_new:
-            text = (
-                f"it is unknown whether the restored CA can sign: {result.unchecked}; afterwards, run: caserver doctor"
-            )
-            return RestoreReport(warnings=(Note(NoteCode.RESTORED_CA_UNTRIED, text, reason=result.unchecked),))
-        return RestoreReport()
 
     def _changes(self, former: Configuration, wanted: Configuration) -> tuple[SettingChange, ...]:
         if former.stored == wanted.stored:
             return ()
         return changes(self._keys.configuration(former.stored), self._keys.configuration(wanted.stored))
+
+
+def _signing_warnings(before: CAState, after: CAState, result: TrialResult) -> Iterator[Note]:
+    is_new = _signer(before) != _signer(after)
+    if result.failure:
+        fault = Fault.of("SigningFails", result.failure)
+        text = f"after the restore, the CA cannot sign: {fault.text}"
+        if is_new and after.active_root and after.active_root.custody.is_at_provider:
+            text += ". If a setting of the provider is outdated, correct it afterwards with `caserver config set`"
+        yield Note(NoteCode.RESTORED_CA_CANNOT_SIGN, text, reason=fault.reason)
+    elif result.unchecked and is_new:
+        text = f"it is unknown whether the restored CA can sign: {result.unchecked}; afterwards, run: caserver doctor"
+        yield Note(NoteCode.RESTORED_CA_UNTRIED, text, reason=result.unchecked)
 
 
 def _signer(state: CAState) -> tuple[object, ...]:

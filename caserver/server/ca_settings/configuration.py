@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Protocol
 
@@ -302,21 +302,13 @@ def _stored_text(given: Mapping[str, object]) -> str:
     return json.dumps(dict(given), ensure_ascii=False, separators=(",", ":"))
 
 
-def with_present_credentials(
-    saved: StoredConfiguration,
-    present: StoredConfiguration,
-    opened: Callable[[StoredConfiguration], CAConfiguration],
-    formats: Formats,
+def with_connection_of(
+    saved: StoredConfiguration, present: StoredConfiguration, formats: Formats, *, apart_from: Collection[str]
 ) -> StoredConfiguration:
-    """Return ``saved`` with the credentials of ``present``, but only for the same address and paths."""
-    if saved.provider != present.provider or saved == present:
-        return saved
-    old, new = opened(saved), opened(present)
-    if old.settings.place != new.settings.place or old.settings.with_credentials_of(new.settings) is None:
-        return saved
-    of_provider = {fold(key) for key in formats[saved.provider].keys}
-    given = {key: value for key, value in old.given.items() if fold(key) not in of_provider}
-    given |= {key: value for key, value in new.given.items() if fold(key) in of_provider}
+    """Return ``saved`` with the secrets of ``present``, and with its values for the provider's own keys."""
+    taken = {*map(fold, formats[saved.provider].keys)} - {*map(fold, apart_from)}
+    given = {key: value for key, value in json.loads(saved.given).items() if fold(key) not in taken}
+    given |= {key: value for key, value in json.loads(present.given).items() if fold(key) in taken}
     return msgspec.structs.replace(saved, given=_stored_text(given), secrets=present.secrets)
 
 

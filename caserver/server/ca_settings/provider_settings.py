@@ -62,5 +62,9 @@ class ProviderSettings(Struct, frozen=True):
         return None
 
     def at_address_of(self, other: Self) -> Self | None:
-        """Return these paths with the address and the credentials of ``other``; None unless that is another address."""
+        """Return these paths with the address and the credentials of ``other``; None unless that is safe and another address."""
         return None
+
+    def would_leak(self, present: Self) -> bool:
+        """Return whether these settings read a secret from a file that ``present`` uses for another address."""
+        return False

@@ -227,7 +227,7 @@ def assemble(
         workers=workers,
         datacenter=config.datacenter,
         initial=initial,
-        names_provider=lambda: settings().connect.ca_provider is not None,
+        names_provider=config.connect.ca_provider is not None,
         gate=gate,
         tokens=tokens,
         census=receipts.census,

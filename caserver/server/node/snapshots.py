@@ -35,9 +35,9 @@ from caserver.server.replication.log import Log
 from caserver.server.state.machine.codec import encode_state, with_configuration
 from caserver.server.state.machine.restore_apply import EMPTY_DIGEST, next_digest
 from caserver.server.state.machine.sealing import keys_in_state
-from caserver.server.state.stored.acl import Token
+from caserver.server.state.stored.acl import ACLState, Token
 from caserver.server.state.stored.login import HOST_METHOD, Host
-from caserver.server.state.stored.model import CAState
+from caserver.server.state.stored.model import CAState, Configuration
 from caserver.server.state.stored.sealed import NONCE_BYTES
 from caserver.server.state.views.restore_report import RestoreReport, restore_report, untried_algorithms
 
@@ -100,53 +100,49 @@ class Backups:
 
     async def plan(self, data: bytes) -> RestoreReport:
         """Verify a snapshot and return the effects that its restore would have; raises the same refusals."""
-        snapshot, of_file = await self._workers.run(self._prepared, self._log.state, data)
+        snapshot, of_file = await self._prepared(data)
         require_keys(snapshot.key_ids, self._log.state, self._log.leadership, self._keys)
-        before = self._log.state
-        report, after = await self._workers.run(self._report, before, snapshot.state)
-        return report + of_file + await self._ca.try_signing(before, after)
+        return await self._workers.run(self._report, self._log.state, snapshot.state) + of_file
 
     async def restore(self, caller: Caller, data: bytes, *, allow_unchecked: bool = False) -> tuple[int, RestoreReport]:
         """Verify a snapshot and replace the state by it; return the new index and the effects.
 
         InvalidArchive: nothing was changed. ``allow_unchecked`` lets the backup bring ML-DSA back to a running mesh.
         """
-        snapshot, of_file = await self._workers.run(self._prepared, self._log.state, data)
-        effects, before = partial(self._report, needs_consent=not allow_unchecked), self._log.state
-        report, after = await self._workers.run(effects, before, snapshot.state)  # refuses before any piece
-        of_trial = await self._ca.try_signing(before, after)
+        snapshot, of_file = await self._prepared(data)
+        effects = partial(self._report, needs_consent=not allow_unchecked)
+        report = await self._workers.run(effects, self._log.state, snapshot.state)  # refuses before any piece
         caller = structs.replace(caller, request_id=self._entropy.bytes(_REQUEST_ID_BYTES).hex())
         try:
             commit = await self._stage(caller, snapshot)
-            report, _ = await self._workers.run(effects, self._log.state, snapshot.state)  # with changes meanwhile
+            report = await self._workers.run(effects, self._log.state, snapshot.state)  # with changes meanwhile
             index = (await self._leader.execute(caller, commit)).index
         except CaserverError as exc:
             done = await self._abort(caller, exc)
             if done is None:
                 raise
             index = done
-        report += of_file + of_trial
+        report += of_file
         for each in report.changes[:_LOGGED_MAX]:
             _log.info("effect of the restore", kind=each.kind, id=each.id, effect=each.effect)
         for warning in report.warnings:
             _log.warning("the restore has a warning", warning=warning)
         return index, report
 
-    def _prepared(self, state: CAState, data: bytes) -> tuple[Verified, RestoreReport]:
-        """Verify a snapshot, and give it the present credentials. Also return the effects that its state does not show."""
-        snapshot = verify(data, self._keys, _is_reported)
-        configuration = self._ca.configuration(state, snapshot.state)
-        kept = tuple(self._ca.kept(snapshot.state.configuration, configuration))
-        if kept:
-            saved = structs.replace(snapshot.state, configuration=configuration)
-            encoded, key_ids = with_configuration(snapshot.encoded, configuration), tuple(sorted(keys_in_state(saved)))
-            snapshot = structs.replace(snapshot, state=saved, encoded=encoded, key_ids=key_ids)
-        return snapshot, RestoreReport(kept, tuple(_datacenter_warnings(snapshot.datacenter, self._datacenter)))
+    async def _prepared(self, data: bytes) -> tuple[Verified, RestoreReport]:
+        """Verify a snapshot, and choose its credentials. Also return the effects that its state does not show."""
+        snapshot = await self._workers.run(verify, data, self._keys, _is_reported)
+        # Without the ACLs, which do not matter here and may take a second.
+        ours, theirs = (structs.replace(each, acl=ACLState()) for each in (self._log.state, snapshot.state))
+        after = await self._workers.run(checked_restore, ours, theirs, self._log.leadership, epoch_seconds(self._clock))
+        chosen, report = await self._ca.choose(ours, after)
+        if chosen != after.configuration:
+            snapshot = await self._workers.run(_with_configuration, snapshot, chosen)
+        return snapshot, report + RestoreReport(
+            warnings=tuple(_datacenter_warnings(snapshot.datacenter, self._datacenter))
+        )
 
-    def _report(
-        self, state: CAState, snapshot: CAState, *, needs_consent: bool = False
-    ) -> tuple[RestoreReport, CAState]:
-        """Return the effects of a restore, and the state after it."""
+    def _report(self, state: CAState, snapshot: CAState, *, needs_consent: bool = False) -> RestoreReport:
         now = epoch_seconds(self._clock)
         after = checked_restore(state, snapshot, self._log.leadership, now)
         # A new cluster takes over a mesh that has had these algorithms. The same CA has left them, perhaps for a reason.
@@ -164,7 +160,7 @@ class Backups:
                 reasons=problems,
             )
             report += RestoreReport(warnings=(warning,))
-        return report, after
+        return report
 
     async def _stage(self, caller: Caller, snapshot: Verified) -> CommitRestore:
         """Store all pieces in the log; return the request that puts them in force."""
@@ -188,6 +184,12 @@ class Backups:
         if isinstance(error, CommitUnknown):
             raise CommitFailed("the restore was aborted, nothing was changed; start it again") from error
         return None
+
+
+def _with_configuration(snapshot: Verified, configuration: Configuration | None) -> Verified:
+    state = structs.replace(snapshot.state, configuration=configuration)
+    encoded, key_ids = with_configuration(snapshot.encoded, configuration), tuple(sorted(keys_in_state(state)))
+    return structs.replace(snapshot, state=state, encoded=encoded, key_ids=key_ids)
 
 
 def _datacenter_warnings(saved: str, present: str) -> Iterator[Note]:

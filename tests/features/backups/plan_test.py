@@ -14,10 +14,13 @@ from tests.testkit.operator.simulated import simulated
         ("LeafCertTTL", "24h", "24h -> 72h"),
         ("LeafDNSNames", "{service}.mesh.internal", "{service}.mesh.internal -> (none)"),
         ("CSRMaxPerSecond", "7", "7 -> 50"),
+        ("LeafDNSNames", "", "(none) -> {service}.old.internal"),
     ],
 )
 async def test_a_setting_that_returns_is_named(tmp_path, key, value, shown):
     async with simulated(tmp_path) as place:
+        if not value:
+            await place.run("caserver config set LeafDNSNames={service}.old.internal")
         await place.run(f"caserver backup {tmp_path}/b.snap")
         assert "setting" not in await place.run(f"caserver restore -dry-run {tmp_path}/b.snap")
         await place.run(f"caserver config set {key}={value}")

@@ -6,10 +6,11 @@ import re
 import pytest
 import pytest_asyncio
 
+from tests.testkit.api.world import PEERS
 from tests.testkit.doubles.balancer import HANG_UP, balancer
-from tests.testkit.operator.obeying import Operator
+from tests.testkit.operator.obeying import Hand, Operator
 from tests.testkit.operator.with_vault import WithVault, with_vault
-from tests.testkit.programs.openbao import in_memory
+from tests.testkit.programs.openbao import in_memory, unique
 
 pytestmark = [pytest.mark.slow, pytest.mark.program]
 
@@ -155,7 +156,7 @@ async def test_a_restore_warns_if_its_provider_cannot_sign(vault, other, tmp_pat
 
     assert rows >= {("setting", setting.partition("=")[0], "changes"), ("setting", "Token", "changes")}
     assert "RestoredCACannotSign" in warnings
-    assert "the CA cannot sign" in printed
+    assert re.search("the CA cannot sign.*correct it afterwards with `caserver config set`", printed, re.DOTALL)
     assert (await vault.place.callers[0].renew()).status != 200
     await vault.place.run(f"caserver config set Token=@present {setting if change == 'address' else ''}")
     assert (await vault.place.callers[0].renew()).status == 200
@@ -176,4 +177,92 @@ async def test_a_deleted_intermediate_causes_a_warning_only_without_its_root(vau
     if has_root:
         await vault.place.run("caserver restore b.snap")
         await Operator(vault.place).repair()
+        await require_healthy(vault)
+
+
+async def test_a_cleanup_falls_back_to_the_former_address(vault, other, tmp_path):
+    narrow = WithVault(vault.server, other, tmp_path, root=vault.root)  # its policy lacks the former intermediate
+    (tmp_path / "narrow").write_text(vault.server.restricted_token(narrow.policy, period="72h", ttl="72h"))
+
+    await vault.place.run(
+        f"caserver config set Address={other.address} Token=@narrow IntermediatePKIPath={narrow.intermediate}"
+    )
+
+    await require_healthy(vault)
+    assert vault.intermediate not in vault.server.mounts()
+
+
+async def test_a_cleanup_does_not_look_in_another_namespace(vault, other, tmp_path):
+    top, first, second = spaces = [unique("space") for _ in range(3)]
+    for name in spaces:
+        vault.server.ask("POST", f"sys/namespaces/{name}", {})
+    policy = 'path "*" { capabilities = ["create", "read", "update", "delete", "list", "sudo"] }'
+    (tmp_path / "wide").write_text(vault.server.restricted_token(policy, period="72h", ttl="72h"))
+    await vault.place.run(f"caserver config set Token=@wide Namespace={first} RootPKINamespace={top}")
+    assert vault.intermediate in vault.server.mounts(namespace=first)
+
+    await vault.place.run(f"caserver config set Token=@wide Namespace={second} Address={other.address}")
+
+    await require_healthy(vault)
+    assert vault.intermediate not in vault.server.mounts(namespace=first)
+
+
+async def test_a_restore_brings_the_former_credentials_if_only_those_work(vault, tmp_path):
+    await vault.place.run("caserver backup b.snap")
+    await vault.place.run("caserver config set Token=@present")
+    vault.revoke_token(tmp_path / "present")
+
+    assert await plan(vault) == ({("setting", "Token", "changes")}, [])
+    await vault.place.run("caserver restore b.snap")
+
+    await require_healthy(vault)
+
+
+async def move_token_files(vault, target, address, settings=""):
+    """Give the files new tokens of ``target``, and move to its address. Return these tokens."""
+    await vault.place.run("caserver config set Token= TokenFile=token")
+    await vault.place.run("caserver backup b.snap")
+    vault.name_file_for(address)
+    if target is not vault:  # the old root cannot cross-sign, because the files have only one token
+        for name in PEERS:
+            target.write_token(vault.token_file(name))
+    await vault.place.run(f"caserver config set {settings} Address={address}")
+    for name in PEERS:
+        target.write_token(vault.token_file(name))
+    vault.balancer.tokens.clear()
+    return {vault.token_file(name).read_text() for name in PEERS}
+
+
+@pytest.mark.parametrize("has_other_path", [False, True])
+async def test_a_restore_sends_no_token_file_to_the_former_address(vault, other, has_other_path):
+    root = vault.place.fleet.state.active_root.id
+    setting = f"RootPKIPath={vault.next_root}" if has_other_path else ""
+    tokens = await move_token_files(vault, vault, other.address, setting)
+
+    rows, warnings = await plan(vault)
+    await vault.place.run("caserver restore b.snap")
+
+    await require_healthy(vault)
+    assert ("setting", "Address", "stays away") in rows
+    assert (("setting", "RootPKIPath", "changes") in rows, "RestoredCACannotSign" in warnings) == (
+        has_other_path,
+        False,
+    )
+    assert (vault.place.fleet.state.active_root.id, vault.balancer.tokens & tokens) == (root, set())
+
+
+async def test_a_cleanup_sends_no_token_file_to_the_former_vault(vault, tmp_path):
+    (tmp_path / "second").mkdir()
+    with in_memory(tmp_path / "second") as server:
+        second = WithVault(server, vault.balancer, tmp_path, root=vault.root, intermediate=vault.intermediate)
+        second.write_policy(second.policy)
+        tokens = await move_token_files(vault, second, server.address, "-force-without-cross-signing")
+
+        await vault.place.wait(90)
+
+        assert not vault.balancer.tokens & tokens
+        printed = (await vault.place.type(["doctor", "-wait=0s"])).text
+        assert "never goes to the former one" in " ".join(printed.split()), printed
+        remove = Hand("remove it yourself", lambda: vault.server.ask("DELETE", f"sys/mounts/{vault.intermediate}"))
+        await Operator(vault.place, remove, Hand("Check the remaining programs", lambda: None)).repair()
         await require_healthy(vault)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -26,6 +26,7 @@ class WithVault:
     balancer: Balancer
     directory: Path
     place: Simulated = field(init=False)
+    name_file_for: Callable[[str], None] = field(init=False)  # as a restart of the servers with another Address
     root: str = field(default_factory=lambda: unique("root"))
     next_root: str = field(default_factory=lambda: unique("root"))  # the policy allows a rotation to it
     intermediate: str = field(default_factory=lambda: unique("intermediate"))
@@ -57,14 +58,21 @@ class WithVault:
 async def with_vault(server: Server, directory: Path) -> AsyncIterator[WithVault]:
     clock, entropy, workers = recent_clock(), SystemEntropy(), InlineWorkers()  # so no time passes during a request
 
+    providers = {name: {"consul": BuiltinFactory(clock, entropy, workers)} for name in PEERS}
+
+    def name_file_for(address: str) -> None:
+        own = VaultConfiguration(address=address, token_file="token", root_pki_path="", intermediate_pki_path="")
+        for name in PEERS:
+            local = VaultLocal(file_dir=directory / name, own_settings=own)
+            providers[name]["vault"] = VaultFactory(local, clock=clock, entropy=entropy, workers=workers)
+
     def parts_of(name: str) -> dict[str, object]:
-        own = VaultConfiguration(address=entry.address, token_file="token", root_pki_path="", intermediate_pki_path="")
-        local = VaultLocal(file_dir=directory / name, own_settings=own)
-        factory = VaultFactory(local, clock=clock, entropy=entropy, workers=workers)
-        return {"providers": {"consul": BuiltinFactory(clock, entropy, workers), "vault": factory}}
+        return {"providers": providers[name]}
 
     with balancer(server.port) as entry:
         vault = WithVault(server, entry, directory)
+        vault.name_file_for = name_file_for
+        name_file_for(entry.address)
         vault.write_policy(vault.policy)
         for name in PEERS:
             vault.write_token(vault.token_file(name))

@@ -19,10 +19,10 @@ from msgspec.structs import replace
 
 from caserver.common.backoff import RetryTimer
 from caserver.common.environment import Clock, epoch_seconds
-from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused, ProviderUnavailable
+from caserver.errors import CaserverError, Corrupt, InvalidConfig, NotFound, ProviderRefused
 from caserver.health.codes import usual_remedy
 from caserver.health.faults import Fault
-from caserver.remedies import run, wait
+from caserver.remedies import outside, run, wait
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
@@ -31,7 +31,7 @@ from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.operations.ca import AbandonCleanup, CleanupDetails, CleanupsRead, ReadCleanups, Removed
-from caserver.server.providers.ports import Leftovers
+from caserver.server.providers.ports import Cleanup, Leftovers
 from caserver.server.replication.log import Log, commit
 from caserver.server.state.machine.device_keys import keys_in_use
 from caserver.server.state.machine.inheritance import is_inherited
@@ -47,6 +47,7 @@ ASK_AGAIN = 5.0  # seconds, while a key waits for the backups
 _INHERITED = (
     "it is older than a restore, so this cluster never removes it: the cluster that saved the backup may still need it"
 )
+_OTHER_CREDENTIALS = "its file of credentials now belongs to another address, and never goes to the former one"
 _ATTEMPT = 5.0  # seconds that an attempt may take after a repair
 
 _log = structlog.get_logger("caserver.authority.cleanups")
@@ -168,27 +169,40 @@ class Cleanups:
             return
         active = state.active_root
         keep = None if active is None else MappingProxyType(dict(active.backend))
-        cluster_id, epoch = state.cluster_id or "", cleanup.epoch
-        remove = partial(provider.remove, cluster_id=cluster_id, epoch=epoch, keep=keep)
-        present = self._present_settings(state, former)
-        if (moved := present and former.settings.at_address_of(present)) is not None:
-            # The former address may be that of a lost server. If the present one leads to the same backend, use only that.
-            there = replace(former, settings=moved)
-            with suppress(ProviderRefused, ProviderUnavailable, InvalidConfig):
-                if await provider.is_home_of(there, cluster_id=cluster_id, epoch=epoch, backend=dict(cleanup.backend)):
-                    former = there
-        try:
-            await remove(former)
-        except (ProviderRefused, InvalidConfig):
-            # The old credentials may have expired. Those in force work, too, if they are for the same server.
-            if (renewed := present and former.settings.with_credentials_of(present)) is None:
-                raise
-            await remove(replace(former, settings=renewed))
+        remove = partial(provider.remove, cluster_id=state.cluster_id or "", epoch=cleanup.epoch, keep=keep)
+        *earlier, last = (replace(former, settings=each) for each in await self._ways(state, cleanup, former, provider))
+        for way in earlier:
+            with suppress(ProviderRefused, InvalidConfig):
+                await remove(way)
+                return
+        await remove(last)
 
-    def _present_settings(self, state: CAState, former: CAConfiguration) -> ProviderSettings | None:
+    async def _ways(
+        self, state: CAState, cleanup: PendingCleanup, former: CAConfiguration, provider: Cleanup
+    ) -> list[ProviderSettings]:
+        """Return the settings with which to reach the objects of a cleanup, in the order in which to try them.
+
+        The former address may be that of a lost server, and the former credentials may have expired. Each credential goes
+        only to its own address.
+        """
         if state.configuration is None or state.configuration.stored.provider != former.provider:
-            return None
-        return self._keys.configuration(state.configuration.stored).settings
+            return [former.settings]
+        stored, present = former.settings, self._keys.configuration(state.configuration.stored).settings
+        ways = [] if stored.would_leak(present) else [stored]
+        if (moved := stored.at_address_of(present)) is not None:
+            is_home = partial(provider.is_home_of, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
+            with suppress(*(CaserverError,) if ways else ()):
+                if await is_home(replace(former, settings=moved), backend=dict(cleanup.backend)):
+                    ways.insert(0, moved)
+        if (renewed := stored.with_credentials_of(present)) is not None:
+            ways.append(renewed)
+        if not ways:
+            raise ProviderRefused(_OTHER_CREDENTIALS).with_remedy(
+                run("cleanups -detailed", to="see what is left")
+                .then(outside("remove it yourself"))
+                .then(run("cleanups forget", cleanup.id))
+            )
+        return ways
 
     async def _abandon(self, request: AbandonCleanup, attempt: Attempt) -> Removed:
         state, caller = attempt.state, attempt.caller
@@ -242,8 +256,11 @@ class Cleanups:
 
     def _fault(self, cleanup: PendingCleanup) -> Fault:
         timer = self._backoffs[cleanup.id]
-        fault = retried(Fault.of("CleanupOwed", timer.cause, f"cleanup {cleanup.id} failed and will be retried"), timer)
+        fault = Fault.of("CleanupOwed", timer.cause, f"cleanup {cleanup.id} failed and will be retried")
         abandon = run("cleanups forget", cleanup.id, to="leave its keys there")
+        if fault.command == abandon.command:  # no retry can succeed
+            return fault._replace(subject=cleanup.id, lasted=timer.lasted)
+        fault = retried(fault, timer)
         remedy = fault.remedy and fault.remedy.otherwise(abandon, "only if that provider is lost for good")
         return fault._replace(remedy=remedy, subject=cleanup.id)
 

@@ -28,6 +28,7 @@ from caserver.server.providers.vault.settings import (
     VaultConfiguration,
     VaultLocal,
     address_problem,
+    is_credential,
     token_problem,
 )
 
@@ -331,7 +332,7 @@ class Completion(Struct, frozen=True):
             "name the file in ca_config of every server, with this Address, and restart them (`caserver help vault`)"
         )
         if stored is not None:
-            if stored.address == address or not _is_credential(key):
+            if stored.address == address or not is_credential(key):
                 return
             problem = "holds a secret of the servers, which goes to the stored Address only"
         elif own is not None:
@@ -359,7 +360,3 @@ def _is_path(text: str) -> bool:
 
 def _is_file_name(text: str) -> bool:
     return _FILE.fullmatch(text) is not None and not {".", ".."} & set(text.split("/"))
-
-
-def _is_credential(key: str) -> bool:
-    return key == "TokenFile" or key.startswith(PARAM_PREFIX)

@@ -198,8 +198,17 @@ class VaultConfiguration(ProviderSettings, frozen=True):
         return None if known == self else known
 
     def at_address_of(self, other: VaultConfiguration) -> VaultConfiguration | None:
-        """Return these paths with all other settings of ``other``, so that no credential goes to another address."""
-        return None if self.address == other.address else self._with_connection_of(other)
+        """Return these paths with all other settings of ``other``, so that no credential goes to another address.
+
+        None if the address is the same, or if another namespace would give the paths another meaning.
+        """
+        is_moved = self.address != other.address and self.namespace == other.namespace
+        return self._with_connection_of(other) if is_moved else None
+
+    def would_leak(self, present: VaultConfiguration) -> bool:
+        """Return whether a file of these settings now has a credential for another address."""
+        own, theirs = ({name for key, name in each.files.items() if is_credential(key)} for each in (self, present))
+        return self.address != present.address and bool(own & theirs)
 
     def _with_connection_of(self, other: VaultConfiguration) -> VaultConfiguration:
         return replace(
@@ -252,6 +261,11 @@ class VaultLocal(msgspec.Struct, frozen=True):
             file_dir=file_dir,
             own_settings=own_settings,
         )
+
+
+def is_credential(key: str) -> bool:
+    """Return whether the content of the file that this key names is sent to Vault."""
+    return key == "TokenFile" or key.startswith(PARAM_PREFIX)
 
 
 def address_problem(address: str) -> str | None:

@@ -229,7 +229,7 @@ MEMBERS: Mapping[str, Member] = {
     ),
     "dismissed": Member(
         restore=FromLevel(PRESENCE_LEVEL, restored_dismissals),
-        plan=Plan.BOOKKEEPING,
+        plan=Plan.KEPT,
         theft=unchanged,
         sealed={},
         audit=Audit.OMITTED,

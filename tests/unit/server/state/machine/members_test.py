@@ -182,7 +182,7 @@ def test_the_audit_trail_shows_every_decision():
 BOOKKEEPING = {
     *COUNTERS,
     *("change", "restoring", "trial"),  # work in progress ends, and nothing of it was visible
-    *("ledger", "stranded", "failures", "dismissed"),  # holders report anew; each root still outlives its leaves
+    *("ledger", "stranded", "failures"),  # holders report anew; each root still outlives its leaves
     "sealed_hmac_key",  # it never changes within one CA; with another CA, the plan lists all tokens
     "inheritance",
 }
