@@ -64,7 +64,8 @@ async def rig() -> AsyncIterator[Rig]:
             entropy=world.node.entropy,
             workers=InlineWorkers(),
             servers=dict,
-            compare=lambda *_: (),
+            datacenter="dc1",
+            ca=world.hop.servers["n1"].authority.restored_ca,
             piece=PIECE,
         )
         saved = world.log.state

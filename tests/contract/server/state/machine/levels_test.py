@@ -90,7 +90,7 @@ def test_a_planted_change_of_level_1_is_found(tmp_path, file, old, new, shapes, 
     altered(tmp_path, "9.0.0", file, old, new)
     if "state CAState" in shapes:  # without a row for the new member, the machine cannot be imported
         members = tmp_path / "caserver/server/state/machine/members.py"
-        row = '"planted": Member(restore=Source.SNAPSHOT, theft=unchanged, sealed={}, audit=Audit.OMITTED),'
+        row = '"planted": Member(restore=Source.SNAPSHOT, plan=Plan.KEPT, theft=unchanged, sealed={}, audit=Audit.OMITTED),'
         members.write_text(members.read_text().replace('"cluster_id":', f'{row} "cluster_id":'))
     (tmp_path / "tests").symlink_to(ROOT / "tests")
     program = "from tests.testkit.judges.levels import *; print(json.dumps([shape_faults(1), behaviour_faults(1)]))"
