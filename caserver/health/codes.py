@@ -72,7 +72,7 @@ CODES = READY_CODES | {
     ),
     "DatacenterDiffers": Code(
         "The servers differ in the setting `datacenter`. The leader writes its own into the SPIFFE ID of each leaf, and "
-        "refuses the workload agents that use a server with another one. A server that differs from a majority does not lead.",
+        "refuses the workload agents that use a server with another one. A server that has started with another one than a majority does not lead.",
         outside(
             "give all servers the datacenter that your services expect in SPIFFE IDs, and restart the changed servers one at a time"
         ),

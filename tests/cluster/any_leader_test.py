@@ -370,6 +370,17 @@ def test_a_new_ca_ignores_the_record_of_a_former_one(single):
     assert single.datacenter() == "dc1"
 
 
+def test_new_servers_with_another_datacenter_do_not_depose_the_first_one(single):
+    cluster = single.cluster
+    for name in ("ca2", "ca3"):
+        cluster.start(node := cluster.newcomer(name))
+        cluster.add(node)
+    wait_for("the finding", lambda: '"dc1" on ca2, ca3' in single.type("doctor", "-wait=0s") or None)
+
+    assert (cluster.leader(), single.datacenter()) == (single.node, "east")
+    assert "handing the leadership over" not in single.node.log
+
+
 def test_a_restart_logs_each_shared_setting_that_has_changed(single):
     single.start(datacenter="east", default_intention_policy="deny", log_json=True)
 

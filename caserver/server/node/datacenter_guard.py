@@ -1,6 +1,7 @@
-"""Keeps a server from signing while a majority of the servers has another datacenter.
+"""Keeps a server from signing if it has started with another datacenter than a majority of the servers.
 
 Its leaves would have other SPIFFE IDs, and would stay in use for days after the repair. So it hands the leadership over.
+A server that has once agreed with a majority is not guarded any more: servers that come later must not change the IDs.
 """
 
 from __future__ import annotations
@@ -23,14 +24,13 @@ from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.model import CAState
 
-ASK_AGAIN = 1.0  # seconds, while a server is unknown or differs
-IDLE = 60.0  # seconds, in case a change of the list has woken nobody
+ASK_AGAIN = 1.0  # seconds
 
 _log = structlog.get_logger("caserver.node.datacenter")
 
 
 def _occasion(state: CAState, leadership: Leadership) -> tuple[object, ...]:
-    return state.level, leadership.is_leader, leadership.list_index
+    return state.level, leadership.is_leader
 
 
 class DatacenterGuard:
@@ -64,16 +64,24 @@ class DatacenterGuard:
         return guarded
 
     async def run(self) -> None:
-        """Run until cancelled. A server that agrees is not asked again: if it changes, it finds the difference itself."""
-        while True:
+        """Run until cancelled."""
+        while not self._agrees_with_majority():
             leadership = self._log.leadership
             seen = _occasion(self._log.state, leadership)
-            doubtful = [name for name in leadership.peers if self._known.get(name) != self._own]
-            if self._log.state.level < ReadCondition.operation.level:
-                doubtful = []
-            await asyncio.gather(*(self._learn(name) for name in doubtful if leadership.peers[name]))
-            await self._hand_over()
-            await wait_at_most(self._clock, ASK_AGAIN if doubtful else IDLE, self._log.changed(_occasion, seen))
+            if self._log.state.level >= ReadCondition.operation.level:
+                doubtful = (
+                    name for name, is_up in leadership.peers.items() if is_up and self._known.get(name) != self._own
+                )
+                await asyncio.gather(*map(self._learn, doubtful))
+                await self._hand_over()
+            await wait_at_most(self._clock, ASK_AGAIN, self._log.changed(_occasion, seen))
+        self._known.clear()
+        await asyncio.Event().wait()
+
+    def _agrees_with_majority(self) -> bool:
+        leadership = self._log.leadership
+        agreeing = 1 + sum(self._known.get(name) == self._own for name in leadership.peers)
+        return leadership.is_listed and 2 * agreeing > len(leadership.peers) + 1
 
     async def _learn(self, server: str) -> None:
         if (datacenter := await self._ask(server)) is not None:
@@ -83,12 +91,14 @@ class DatacenterGuard:
         """Return the servers that agree on another datacenter, if they are a majority."""
         peers, others = self._log.leadership.peers, defaultdict[str, list[str]](list)
         for name, datacenter in self._known.items():
-            if datacenter != self._own and name in peers:
+            if datacenter != self._own and name in peers and name not in self._log.leadership.learners:
                 others[datacenter].append(name)
         return next((names for names in others.values() if 2 * len(names) > len(peers) + 1), [])
 
     async def _hand_over(self) -> None:
-        for name in self._majority():
+        """Begin with the next name, as the audit trail does, so that the leadership passes every server."""
+        own = self._log.leadership.node
+        for name in sorted(self._majority(), key=lambda name: (name < own, name)):
             if self._log.leadership.is_leader and self._log.leadership.peers.get(name):
                 _log.warning("handing the leadership over, because most servers have another datacenter", to=name)
                 if await self._transfer(name):
