@@ -11,6 +11,7 @@ from caserver.common.environment import Entropy
 from caserver.errors import Corrupt, NotInitialized, ProviderUnavailable
 from caserver.pki.certificates import describe
 from caserver.server.ca_settings.configuration import CAConfiguration, open_stored, seal
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.keys.bundles import LeaderKeys
 from caserver.server.providers.ports import Cleanup, KeyDevice, Provider, Providers
 from caserver.server.state.stored.model import CARoot, CAState, Effective, KeyName, RootID, StoredConfiguration
@@ -81,6 +82,16 @@ class CAKeys:
     def configuration(self, stored: StoredConfiguration) -> CAConfiguration:
         """Return a stored configuration with its secrets; InvalidConfig if its provider is unknown."""
         return open_stored(stored, self._configuration_seals, self.providers)
+
+    def settings_in_force(self, state: CAState, provider: str) -> ProviderSettings | None:
+        """Return the present settings of a provider; None if the CA uses another one."""
+        held = state.configuration
+        return self.configuration(held.stored).settings if held and held.stored.provider == provider else None
+
+    def would_leak(self, former: CAConfiguration, present: ProviderSettings | None) -> bool:
+        """Return whether a former configuration names a file whose credential now belongs to another address."""
+        users = (present, self.providers[former.provider].own_settings) if former.settings.credential_files else ()
+        return former.settings.would_leak(each for each in users if each is not None)
 
     def sealed(self, configuration: CAConfiguration, entropy: Entropy) -> StoredConfiguration:
         """Return the stored form of a configuration."""

@@ -6,14 +6,16 @@ It runs on the server that has received the backup, before the first piece goes 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import change_text
-from caserver.errors import CaserverError, Corrupt
+from caserver.errors import CaserverError, Corrupt, InvalidArchive
 from caserver.health.faults import Fault
+from caserver.remedies import outside
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.plan_texts import name_warnings
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
@@ -36,36 +38,65 @@ class RestoredCA:
         """Return the configuration for a restore with the result ``after``, and what the plan says about that choice.
 
         It is the first candidate that signs a trial leaf. If none does, it is the first one, with a warning.
+        InvalidArchive if the backup's provider could sign only by sending a credential to the wrong address.
         """
+        candidates, would_leak = self._candidates(before, after.configuration)
         tried = []
-        for configuration in self._candidates(before.configuration, after.configuration):
+        for configuration in candidates:
             state = replace(after, configuration=configuration)
             tried.append((state, await self._trials.try_state(state)))
             if not tried[-1][1].failure:
                 break
+        if would_leak and after.configuration and all(result.failure for _, result in tried):
+            raise self._refusal(after.configuration, [result for _, result in tried])
         state, result = tried[0] if tried[-1][1].failure else tried[-1]
         kept = tuple(self._kept(after.configuration, state.configuration))
         return state.configuration, RestoreReport(kept, tuple(_signing_warnings(before, state, result)))
 
-    def _candidates(self, present: Configuration | None, saved: Configuration | None) -> list[Configuration | None]:
-        """Prefer the present credentials for the same address and paths, because the former ones are usually revoked."""
-        if saved is None or present is None or saved.stored.provider != present.stored.provider:
-            return [saved]
-        try:
-            old, new = (self._keys.configuration(each.stored).settings for each in (saved, present))
-        except (Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
-            return [saved]
+    def _candidates(self, cluster: CAState, saved: Configuration | None) -> tuple[list[Configuration | None], bool]:
+        """Return the configurations to try, and whether that of the backup would leak a credential.
 
-        def connected(wanted: ProviderSettings) -> Configuration:
-            own = [key for key, value in wanted.values.items() if value != new.values[key]]
-            stored = with_connection_of(saved.stored, present.stored, self._keys.providers, apart_from=own)
-            return replace(saved, stored=stored)
+        The present credentials come first for the same address and paths, because the former ones are usually revoked.
+        """
+        if saved is None or saved.stored.provider not in self._keys.providers:
+            return [saved], False
+        former, new = self._keys.configuration(saved.stored), None
+        with suppress(Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
+            new = self._keys.settings_in_force(cluster, former.provider)
+        old = former.settings
+        if self._keys.would_leak(former, new):
+            return self._connected(saved, cluster, new and old.at_address_of(new)), True
+        if new is None or old.place != new.place or old.with_credentials_of(new) is None:
+            return [saved], False
+        # A credential that both use must not travel with the former settings of TLS.
+        has_own = bool(old.secrets or old.credential_files) and not old.credential_files & new.credential_files
+        return [*self._connected(saved, cluster, new), *([saved] if has_own else [])], False
 
-        if old.would_leak(new):  # the former address must not get the present content of a file
-            return [connected(old.at_address_of(new) or new)]
-        if old.place == new.place and old.with_credentials_of(new) is not None:
-            return [connected(new), saved]
-        return [saved]
+    def _connected(
+        self, saved: Configuration, cluster: CAState, wanted: ProviderSettings | None
+    ) -> list[Configuration | None]:
+        """Return ``saved`` with the settings ``wanted``, which are the present ones apart from their paths."""
+        if wanted is None or cluster.configuration is None:
+            return []
+        present = cluster.configuration.stored
+        values = self._keys.configuration(present).settings.values
+        paths = [key for key, value in wanted.values.items() if value != values[key]]
+        return [
+            replace(saved, stored=with_connection_of(saved.stored, present, self._keys.providers, apart_from=paths))
+        ]
+
+    def _refusal(self, saved: Configuration, results: list[TrialResult]) -> InvalidArchive:
+        settings = self._keys.configuration(saved.stored).settings
+        files, address = ", ".join(sorted(settings.credential_files)), settings.values["Address"] or "VAULT_ADDR"
+        causes = "".join(f", and there its CA cannot sign ({Fault.of('', each.failure).reason})" for each in results)
+        remedy = outside(
+            f"on every server, put the credential for {address} into that file, name the file with that address in "
+            "ca_config, and restart the server"
+        )
+        return InvalidArchive(
+            f"nothing was restored: the backup would send the file {files} to {address}, but the servers now use that "
+            f"file for another address{causes}"
+        ).with_remedy(remedy.first())
 
     def report(self, before: CAState, after: CAState, now: int) -> RestoreReport:
         """Return the settings that change, with the warnings that ``config set`` would give about names."""

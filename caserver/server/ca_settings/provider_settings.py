@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import ClassVar, Self
 
 from msgspec import Struct
@@ -65,6 +65,11 @@ class ProviderSettings(Struct, frozen=True):
         """Return these paths with the address and the credentials of ``other``; None unless that is safe and another address."""
         return None
 
-    def would_leak(self, present: Self) -> bool:
-        """Return whether these settings read a secret from a file that ``present`` uses for another address."""
+    @property
+    def credential_files(self) -> frozenset[str]:
+        """The names among ``files`` whose content is sent to the provider."""
+        return frozenset()
+
+    def would_leak(self, users: Iterable[Self]) -> bool:
+        """Return whether these settings read a credential from a file that the ``users`` name only for other addresses."""
         return False

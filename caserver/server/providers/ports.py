@@ -18,6 +18,7 @@ from caserver.errors import CaserverError, ProviderUnavailable
 from caserver.health.faults import Fault
 from caserver.pki.certificates import LeafTemplate
 from caserver.server.ca_settings.configuration import CAConfiguration, ConfigFormat
+from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.keys.private_keys import SignOnlyKey
 from caserver.server.state.stored.model import CARoot, KeyName, RootID
 from caserver.server.state.views.lineage import Lineage
@@ -245,6 +246,7 @@ class ProviderFactory(ConfigFormat, Protocol):
     cleanup: Cleanup | None = None  # None: it creates nothing outside the replicated state
     device: KeyDevice | None = None  # for settings whose keeper is ``Keeper.DEVICE``
     shared: SharedDevice | None = None
+    own_settings: ProviderSettings | None = None  # in the file of this server; they say which address gets which file
 
     def build(
         self,

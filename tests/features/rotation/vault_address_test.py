@@ -251,18 +251,51 @@ async def test_a_restore_sends_no_token_file_to_the_former_address(vault, other,
     assert (vault.place.fleet.state.active_root.id, vault.balancer.tokens & tokens) == (root, set())
 
 
-async def test_a_cleanup_sends_no_token_file_to_the_former_vault(vault, tmp_path):
+@pytest_asyncio.fixture
+async def moved(vault, tmp_path):
+    """The token files have moved to a second Vault after the backup. Yields their tokens."""
     (tmp_path / "second").mkdir()
     with in_memory(tmp_path / "second") as server:
         second = WithVault(server, vault.balancer, tmp_path, root=vault.root, intermediate=vault.intermediate)
         second.write_policy(second.policy)
-        tokens = await move_token_files(vault, second, server.address, "-force-without-cross-signing")
+        yield await move_token_files(vault, second, server.address, "-force-without-cross-signing")
 
-        await vault.place.wait(90)
 
-        assert not vault.balancer.tokens & tokens
-        printed = (await vault.place.type(["doctor", "-wait=0s"])).text
-        assert "never goes to the former one" in " ".join(printed.split()), printed
-        remove = Hand("remove it yourself", lambda: vault.server.ask("DELETE", f"sys/mounts/{vault.intermediate}"))
-        await Operator(vault.place, remove, Hand("Check the remaining programs", lambda: None)).repair()
-        await require_healthy(vault)
+@pytest.mark.parametrize("later", ["LeafCertTTL=24h", "Provider=consul"])
+async def test_a_cleanup_sends_no_token_file_to_the_former_vault(vault, moved, later):
+    await vault.place.run(f"caserver config set {later}")
+
+    await vault.place.wait(90)
+
+    assert not vault.balancer.tokens & moved
+    printed = (await vault.place.type(["doctor", "-wait=0s"])).text
+    assert "never goes to the former one" in " ".join(printed.split()), printed
+    remove = Hand("remove it yourself", lambda: vault.server.ask("DELETE", f"sys/mounts/{vault.intermediate}"))
+    await Operator(vault.place, remove, Hand("Check the remaining programs", lambda: None)).repair()
+    await require_healthy(vault)
+
+
+@pytest.mark.parametrize("later", ["LeafCertTTL=24h", "Provider=consul"])
+async def test_a_restore_from_the_former_vault_is_refused_until_the_files_are_back(vault, moved, later):
+    await vault.place.run(f"caserver config set {later}")
+
+    for flags in (["-dry-run"], []):
+        code, text = await vault.place.type(["restore", *flags, "b.snap"])
+        assert (code, f"put the credential for {vault.balancer.address}" in text) == (1, True), text
+    assert not vault.balancer.tokens & moved
+
+    for name in PEERS:
+        vault.write_token(vault.token_file(name))
+    vault.name_file_for(vault.balancer.address)
+    assert "cannot sign" not in await vault.place.run("caserver restore b.snap")
+    assert (await vault.place.callers[0].renew()).status == 200
+
+
+async def test_a_token_file_never_returns_to_weaker_settings_of_tls(vault):
+    await vault.place.run("caserver config set Token= TokenFile=token TLSSkipVerify=true")
+    await vault.place.run("caserver backup b.snap")
+    await vault.place.run("caserver config set TLSSkipVerify=false")
+    refusals = [HANG_UP] * 3
+    vault.balancer.own_answer = lambda path: refusals.pop() if refusals and "/sign/" in path else None
+
+    assert (await plan(vault))[0] == {("setting", "TLSSkipVerify", "stays away")}

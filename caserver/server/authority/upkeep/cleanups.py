@@ -185,16 +185,14 @@ class Cleanups:
         The former address may be that of a lost server, and the former credentials may have expired. Each credential goes
         only to its own address.
         """
-        if state.configuration is None or state.configuration.stored.provider != former.provider:
-            return [former.settings]
-        stored, present = former.settings, self._keys.configuration(state.configuration.stored).settings
-        ways = [] if stored.would_leak(present) else [stored]
-        if (moved := stored.at_address_of(present)) is not None:
+        stored, present = former.settings, self._keys.settings_in_force(state, former.provider)
+        ways = [] if self._keys.would_leak(former, present) else [stored]
+        if present and (moved := stored.at_address_of(present)):
             is_home = partial(provider.is_home_of, cluster_id=state.cluster_id or "", epoch=cleanup.epoch)
             with suppress(*(CaserverError,) if ways else ()):
                 if await is_home(replace(former, settings=moved), backend=dict(cleanup.backend)):
                     ways.insert(0, moved)
-        if (renewed := stored.with_credentials_of(present)) is not None:
+        if present and (renewed := stored.with_credentials_of(present)):
             ways.append(renewed)
         if not ways:
             raise ProviderRefused(_OTHER_CREDENTIALS).with_remedy(

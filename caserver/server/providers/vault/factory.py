@@ -37,6 +37,7 @@ class VaultFactory(ProviderFactory):
     ) -> None:
         """``workers`` has ``pool_size`` threads that nothing else uses."""
         self.cleanup = self
+        self.own_settings = local.own_settings
         self._local = local
         self._clock, self._entropy, self._workers = clock, entropy, workers
         self._pool_size = pool_size

@@ -8,7 +8,7 @@ token to an address from the configuration. Files are only named here. Each serv
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -205,10 +205,15 @@ class VaultConfiguration(ProviderSettings, frozen=True):
         is_moved = self.address != other.address and self.namespace == other.namespace
         return self._with_connection_of(other) if is_moved else None
 
-    def would_leak(self, present: VaultConfiguration) -> bool:
+    @property
+    def credential_files(self) -> frozenset[str]:
+        """The files of the token and of the login."""
+        return frozenset(name for key, name in self.files.items() if is_credential(key))
+
+    def would_leak(self, users: Iterable[VaultConfiguration]) -> bool:
         """Return whether a file of these settings now has a credential for another address."""
-        own, theirs = ({name for key, name in each.files.items() if is_credential(key)} for each in (self, present))
-        return self.address != present.address and bool(own & theirs)
+        named = {(name, each.address) for each in users for name in each.credential_files}
+        return any(name in self.credential_files and (name, self.address) not in named for name, _ in named)
 
     def _with_connection_of(self, other: VaultConfiguration) -> VaultConfiguration:
         return replace(
