@@ -58,11 +58,13 @@ class RestoredCA:
 
         The present credentials come first for the same address and paths, because the former ones are usually revoked.
         """
-        if saved is None or saved.stored.provider not in self._keys.providers:
-            return [saved], False
-        former, new = self._keys.configuration(saved.stored), None
+        former, new = None, None
         with suppress(Corrupt, CaserverError):  # a restore may be the repair, so this must not stop it
-            new = self._keys.settings_in_force(cluster, former.provider)
+            if saved is not None:
+                former = self._keys.configuration(saved.stored)
+                new = self._keys.settings_in_force(cluster, former.provider)
+        if saved is None or former is None:
+            return [saved], False
         old = former.settings
         if self._keys.would_leak(former, new):
             return self._connected(saved, cluster, new and old.at_address_of(new)), True
