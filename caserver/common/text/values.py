@@ -106,6 +106,11 @@ def _named_path(text: str, warn: Warn) -> str:
     return path(text, warn)
 
 
+def _read_path(text: str, warn: Warn) -> str:
+    """A dash that names no file causes an error, which must stay the first line."""
+    return _named_path(text, warn) if os.path.lexists(DASH) else path(text, warn)
+
+
 def host_name(text: str) -> str:
     """Return a DNS name without its final dot, which matters only to a resolver."""
     return text[:-1] if re.search(r"[^.]\.\Z", text) else text
@@ -161,7 +166,7 @@ _READERS: Mapping[Kind | None, Callable[[str, Warn], str]] = {
     Kind.CONTENT: _content,
     Kind.WORD: _word,
     Kind.DURATION: lambda text, _: go_spelling(text),
-    Kind.READ: _named_path,
+    Kind.READ: _read_path,
     Kind.WRITE: _named_path,
     Kind.INPUT: path,
     Kind.OUTPUT: path,

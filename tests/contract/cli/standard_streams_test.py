@@ -148,7 +148,9 @@ async def test_json_keeps_standard_output(run, tmp_path):
     assert ('"./-"' in said, "PRIVATE KEY" in said) == (True, False)
 
 
-def test_every_other_path_warns_of_a_dash():
+def test_every_other_path_warns_of_a_dash(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "-").touch()
     flags = {flag for command in VERBS.values() for _, group in command.flags for flag in group}
     paths = [flag for flag in flags if flag.kind in (Kind.READ, Kind.WRITE, Kind.SOCKET, Kind.CONTENT)]
 
