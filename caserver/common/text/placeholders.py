@@ -8,7 +8,7 @@ from collections.abc import Callable
 # The first character of: ${ %{ (Terraform), {{ {% (Jinja, Helm), <% (ERB), $( (Kubernetes) and $NAME (envsubst).
 # "{{ Get" begins a template for an address, which servers do evaluate.
 MARK = re.compile(r"[$%](?=\{)|\{(?=%|\{(?!-? ?Get[A-Z]))|<(?=%)|\$(?=\(|[A-Z_]{2})")
-_SECRET = re.compile(r"(secret(_id)?|password|token|private_?key|jwt|encrypt|management|master)\b", re.IGNORECASE)
+_SECRET = re.compile(r"(secret|password|token|private_?key\b|jwt|encrypt|management|master)(?!\w*file)", re.IGNORECASE)
 _WHOLE = re.compile(r"(?:[$%]?\{[{%]?|<%=?|\$\()[\w .|-]{1,60}(?:%?\}\}?|%>|\))", re.ASCII)
 
 

@@ -149,11 +149,14 @@ async def test_a_variable_of_a_shell_in_a_rule_is_named(site, name):
 
 async def test_no_part_of_a_secret_is_quoted(site):
     settings = site.file('data_dir = "/nowhere"\nacl { tokens { initial_management = "Zq$(hunter2)9" } }', "ca1.hcl")
+    agent = site.file('data_dir = "/nowhere"\nacl { tokens { agent = "Zq$(hunter2)9" } }', "ca2.hcl")
     whole = site.file('{"Config": {"Token": "Zq{{hunter2}}9"}}', "ca.json")
 
     for words in (
         ("validate", str(settings)),
+        ("validate", str(agent)),
         ("config", "set", "-dry-run", "Token=Zq{{hunter2}}9"),
+        ("config", "set", "-dry-run", "AuthMethod.Params.SecretID=Zq{{hunter2}}9"),
         ("connect", "ca", "set-config", "-dry-run", f"-config-file={whole}"),
     ):
         printed = (await site.run(*words, code=None)).err
