@@ -360,6 +360,8 @@ class Client:
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
         finally:
+            if response is not None:
+                response.close()  # after "Connection: close", the connection no longer knows it
             self._release(key, connection, is_reusable=is_reusable)
         if response.status != _HTTP_OK:
             raise self._refusal(method, target, response, answer)
