@@ -14,6 +14,7 @@ from caserver.health.algorithms import check_key_exchange, check_signatures
 from caserver.pki import tls
 from caserver.pki.csr import make_csr
 from caserver.pki.keys import encode_pem
+from caserver.pki.handshakes import handshake_failure
 from caserver.pki.post_quantum.library import TLSLibrary, has_mldsa
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from tests.features.post_quantum.rig import CA, OLD, able_fleet, to_mldsa, with_trial
@@ -210,7 +211,8 @@ async def test_a_program_without_mldsa_gets_a_warning_below_an_mldsa_root(fleet,
         await to_mldsa(fleet)
         after = await run(f"doctor -tls={address}", None)
 
-    assert ["does not offer mldsa-65" in each for each in (before, after)] == [False, not has_mldsa()]
+    lacks_it = handshake_failure(*await identity(fleet)) is not None
+    assert ["does not offer mldsa-65" in each for each in (before, after)] == [False, lacks_it]
 
 
 async def test_review_shows_the_key_type_of_a_grant(run):

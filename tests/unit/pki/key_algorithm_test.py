@@ -1,5 +1,6 @@
 """A private key is refused for its algorithm, in whichever form it comes."""
 
+import ssl
 import subprocess
 
 import pytest
@@ -9,7 +10,6 @@ from caserver.common.text.fields import Secret
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
 from caserver.pki.keys import load_private_key
-from caserver.pki.post_quantum.library import has_mldsa
 from caserver.server.config.listener_tls import read_certificate
 from caserver.server.config.tls_settings import TLSFiles
 from caserver.server.keys.private_keys import OperatorKey
@@ -86,7 +86,7 @@ def test_tls_names_an_openssl_without_mldsa(tmp_path, form):
         lambda: tls_context(Certificates((), certificate.read_text(), Secret(key.read_text())), verify=False),
         lambda: _tls_context(ClientSettings(), certificate.read_text(), Secret(key.read_text()), ()),
     ):
-        if has_mldsa():
+        if ssl.OPENSSL_VERSION_INFO >= (3, 5):
             use()
             continue
         with pytest.raises((InvalidConfig, ClientError), match=r"an ML-DSA key, which OpenSSL \S+ cannot use"):
