@@ -1,6 +1,7 @@
 # Image of the servers and of the workload agent. Build it in the root of the repository:
 #   docker build --file deploy/Dockerfile --tag caserver .
-FROM python:3.13-slim-trixie AS build
+# The full image has a compiler, which one dependency needs.
+FROM python:3.15-trixie AS build
 WORKDIR /build
 RUN python -m venv /opt/caserver
 ENV PATH=/opt/caserver/bin:$PATH PIP_NO_CACHE_DIR=1
@@ -12,7 +13,7 @@ COPY . .
 RUN pip install --no-deps --no-build-isolation . \
  && pip uninstall --yes setuptools pip
 
-FROM python:3.13-slim-trixie
+FROM python:3.15-slim-trixie
 # Volumes that are mounted here take over the owner.
 RUN useradd --uid 10001 --home-dir /var/lib/caserver --create-home --shell /usr/sbin/nologin caserver \
  && install --directory --owner=caserver --group=caserver /run/caserver

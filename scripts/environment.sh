@@ -1,12 +1,14 @@
 # Sourced by the other scripts: changes to the root of the repository and updates .venv from the lock files.
 # It adds the packages of requirements-test.lock, unless the script has set runtime_only=yes.
-# PYTHON=PROGRAM chooses the Python; pyproject.toml lists the versions.
+# It prefers the Python of .python-version. PYTHON=PROGRAM chooses another one; pyproject.toml lists the versions.
 # As root it installs missing Debian packages; otherwise it prints the command.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 source scripts/packages.sh
 
 pythons=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | xargs)
+usual=$(<.python-version)
+own_python=${XDG_CACHE_HOME:-$HOME/.cache}/caserver/python-$usual
 
 version_of() { # PYTHON
     "$1" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null
@@ -18,57 +20,46 @@ is_suitable() { # PYTHON: the lock files have hashes for its version
 }
 
 find_python() {
-    local candidate version module candidates=("${PYTHON:-}")
+    local candidate version candidates=("${PYTHON:-}")
     if [ -z "${PYTHON:-}" ]; then
-        # The Python of a distribution is built with optimizations, which those of pyenv and the like lack.
-        candidates=(/usr/bin/python3)
-        for version in $pythons; do
+        candidates=()
+        for version in $usual $pythons; do
             candidates+=("/usr/bin/python$version" "python$version")
         done
-        candidates+=(python3)
+        candidates+=(python3 "$own_python/bin/python")
     fi
-    for module in ensurepip sys; do # prefer a Python that needs no further package
-        for candidate in "${candidates[@]}"; do
+    for candidate in "${candidates[@]}"; do
+        if is_suitable "$candidate"; then
             # An activated .venv is about to be replaced, so name the Python that it was made from.
-            if is_suitable "$candidate" && "$candidate" -c "import sys, $module; print(sys._base_executable)" 2>/dev/null; then
-                return
-            fi
-        done
+            "$candidate" -c 'import os, sys; print(os.path.realpath(sys._base_executable))'
+            return
+        fi
     done
 }
 
 need_python() { # sets python
     python=$(find_python)
-    if [ -z "$python" ] && [ -n "${PYTHON:-}" ]; then
+    if [ -n "$python" ]; then
+        return
+    elif [ -n "${PYTHON:-}" ]; then
         say "PYTHON=$PYTHON is $("$PYTHON" -V 2>/dev/null || echo "no Python that runs"). Choose one of ${pythons// /, }, or unset PYTHON."
         exit 1
+    elif ! command -v micromamba >/dev/null; then
+        say "found no Python ${pythons// / or }. Choose one with PYTHON=PROGRAM, or install micromamba, with which this script gets it."
+        exit 1
     fi
-    if [ -z "$python" ] && [ ! -e /usr/bin/python3 ]; then
-        need_packages python3 python3-venv
-        python=$(find_python)
-    fi
-    if [ -z "$python" ]; then
-        say "found no Python ${pythons// /, }. If you have one, choose it with PYTHON=PROGRAM."
-        need_packages "python${pythons%% *}" "python${pythons%% *}-venv"
-        python=/usr/bin/python${pythons%% *}
-    fi
-}
-
-package_of() { # PYTHON PART: the Debian package with this part of it
-    if [ "$1" -ef /usr/bin/python3 ]; then
-        echo "python3-$2"
-    else
-        echo "python$(version_of "$1")-$2"
-    fi
+    say "installing Python $usual in $own_python"
+    micromamba create -q -y -p "$own_python" -c conda-forge "python=$usual" >&2
+    python=$(find_python)
 }
 
 need_build_tools() { # PYTHON
-    local missing=()
-    "$1" -c 'import ensurepip, venv' 2>/dev/null || missing+=("$(package_of "$1" venv)")
-    if "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))'; then # immutables has no wheel, so pip compiles it
-        echo '#include <stdlib.h>' | "${CC:-gcc}" -E - >/dev/null 2>&1 || missing+=(gcc libc6-dev)
-        [ -e "$("$1" -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] || missing+=("$(package_of "$1" dev)")
-    fi
+    local missing=() package
+    package=python$(version_of "$1")
+    "$1" -c 'import ensurepip, venv' 2>/dev/null || missing+=("$package-venv")
+    # immutables has no wheel, so pip compiles it.
+    echo '#include <stdlib.h>' | "${CC:-gcc}" -E - >/dev/null 2>&1 || missing+=(gcc libc6-dev)
+    [ -e "$("$1" -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h" ] || missing+=("$package-dev")
     if [ ${#missing[@]} -ne 0 ]; then
         need_packages "${missing[@]}"
     fi
@@ -96,12 +87,12 @@ make_venv() { # PYTHON
 
 ensure_venv() {
     local python runtime tools
+    exec 9<requirements.lock
+    flock 9 # only one script creates the environment
     need_python
     # The path is part of the stamp, because a virtual environment cannot be moved.
     runtime=$({ "$python" -V; pwd; cat requirements-build.lock requirements.lock; sed -n "/^\[project/,/^\[tool\.ruff/p" pyproject.toml; } | sha256sum)
     tools=$(sha256sum <requirements-test.lock)
-    exec 9<requirements.lock
-    flock 9 # only one script creates the environment
     if [ "$(cat .venv/stamp 2>/dev/null)" != "$runtime" ]; then
         make_venv "$python"
         printf '%s\n' "$runtime" >.venv/stamp

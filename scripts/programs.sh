@@ -29,7 +29,6 @@ test_packages=(
     nodejs:node
     'postgresql:/usr/lib/postgresql/*/bin/initdb'
     prometheus:promtool
-    'python3-venv:/usr/lib*/python3*/ensurepip'
     rpm:rpm
     opensc:pkcs11-tool
     openssh-client:ssh

@@ -14,7 +14,7 @@ jobs:
   resolve:
     runs-on: ubuntu-24.04
     timeout-minutes: 20
-    container: python:3.11-bookworm # the oldest Python has the most dependencies
+    container: python:3.14-bookworm # the oldest Python has the most dependencies
     permissions:
       contents: read
     steps:

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: debian:12
+      image: python:3.14-slim-bookworm # Debian 12, with the Python of .python-version
       # The tests create namespaces, mounts and cgroups, and wait until killed processes are reaped.
       # Their overlays need a /tmp that is no overlay itself.
       options: --privileged --init --volume /tmp

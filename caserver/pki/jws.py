@@ -226,11 +226,11 @@ def proven(token: str) -> tuple[bytes, Mapping[str, object]]:
 
 def signed(claims: Mapping[str, object], key: ec.EllipticCurvePrivateKey) -> str:
     """Return a JWT that is signed by a P-256 key and holds its public key."""
-    from jwt.algorithms import ECAlgorithm  # noqa: PLC0415 - see above
-    from jwt.api_jws import PyJWS  # noqa: PLC0415
+    from jwt import Key, PyJWS  # noqa: PLC0415 - see above
+    from jwt.algorithms import ECAlgorithm  # noqa: PLC0415
 
     public = ECAlgorithm.to_jwk(key.public_key(), as_dict=True)
-    return PyJWS().encode(encode(claims), key, "ES256", {"jwk": public})
+    return PyJWS().encode(encode(claims), Key.load(key, "ES256"), headers={"jwk": public})
 
 
 class Signer:

@@ -13,7 +13,7 @@ from scripts.packager import notices
 from scripts.packager.elf import GLIBC
 from scripts.packager.tools import FILES, BuildFailed, run
 
-PYTHON = "3.13"
+PYTHON = "3.15"
 LOCK = FILES / "python.lock"
 _PLATFORMS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 _CREATE = ("micromamba", "create", "--yes", "--override-channels", "--channel=conda-forge")

@@ -107,7 +107,7 @@ def main() -> int:
         print(f"{names[0]}: no finding")
         return 0
     if names != ["api"] and importlib.util.find_spec("atheris") is None:
-        parser.error("the parsers need atheris, which scripts/fuzz installs only on x86_64; run scripts/fuzz api")
+        parser.error("the parsers need atheris, which needs x86_64 and Python 3.14; run scripts/fuzz api")
     requests = REQUESTS if options.requests is None else options.requests
     passed = [
         fuzz_api(requests, options.seed) if name == "api" else fuzz_parser(name, options.minutes, options.seed)

@@ -14,7 +14,7 @@ from tests.testkit.processes import hosts, netns
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader
-from tests.testkit.processes.wheel import install_wheel, require_python_of_the_system
+from tests.testkit.processes.wheel import install_wheel
 
 pytestmark = [pytest.mark.story, pytest.mark.timeout(1500)]
 
@@ -32,7 +32,6 @@ def reader(tmp_path) -> Iterator[Reader]:
         pytest.skip(reason)
     if not all(shutil.which(program, path=hosts.PATH) for program in ("ansible-playbook", "sshd")):
         pytest.skip("needs the Debian packages ansible-core and openssh-server")
-    require_python_of_the_system()
     with hosts.booted(tmp_path / "hosts", MACHINES) as site:
         install_wheel(site, tmp_path / "source")
         site["web"].run("systemctl enable --now nginx")

@@ -7,7 +7,7 @@ import pytest
 from tests.testkit.manual import section
 from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import wait_for
-from tests.testkit.processes.wheel import DOCTOR, install_wheel, require_python_of_the_system
+from tests.testkit.processes.wheel import DOCTOR, install_wheel
 
 pytestmark = [pytest.mark.story, pytest.mark.slow, pytest.mark.program]
 
@@ -24,7 +24,6 @@ def host(tmp_path_factory):
         pytest.skip(reason)
     if not (hosts.TREE / "usr/bin/softhsm2-util").exists():
         pytest.skip("needs the Debian package softhsm2")
-    require_python_of_the_system()
     directory = tmp_path_factory.mktemp("hsm")
     with hosts.booted(directory / "hosts", ("ca1",)) as site:
         install_wheel(site, directory / "source")

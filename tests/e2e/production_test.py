@@ -20,7 +20,7 @@ from tests.testkit.processes import hosts
 from tests.testkit.processes.cluster import wait_for
 from tests.testkit.processes.hosts import Host
 from tests.testkit.processes.reader import Reader, is_refusal
-from tests.testkit.processes.wheel import DOCTOR, Site, install_wheel, require_python_of_the_system
+from tests.testkit.processes.wheel import DOCTOR, Site, install_wheel
 
 pytestmark = pytest.mark.story
 
@@ -56,8 +56,6 @@ def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Reader]:
     """Follow the first two guides on installed machines."""
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
-    if not PACKAGE:
-        require_python_of_the_system()
     directory = tmp_path_factory.mktemp("production")
     with hosts.booted(directory / "hosts", MACHINES) as site:
         install_deb(site) if PACKAGE else install_wheel(site, directory / "source")

@@ -9,7 +9,7 @@ from tests.testkit.judges.leaks import files_in, leaks
 from tests.testkit.manual import all_compared, blocks, compare, section
 from tests.testkit.processes import hosts, netns
 from tests.testkit.processes.cluster import keygen, wait_for
-from tests.testkit.processes.wheel import install_wheel, require_python_of_the_system
+from tests.testkit.processes.wheel import install_wheel
 from tests.testkit.programs.openbao import ROOT_TOKEN, binary
 from tests.testkit.programs.transit import GUIDE, script
 
@@ -28,7 +28,6 @@ SHOW = f"cp --remove-destination {HIDDEN} {ROLE}"
 def host(tmp_path):
     if (reason := hosts.unavailable()) is not None:
         pytest.skip(reason)
-    require_python_of_the_system()
     with hosts.booted(tmp_path / "hosts", ("ca1", "bao")) as site:
         install_wheel(site, tmp_path / "source")
         host = site["ca1"]

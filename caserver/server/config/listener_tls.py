@@ -72,7 +72,7 @@ def read_certificate(
         if files.cipher_suites:
             context.set_ciphers(":".join(files.cipher_suites))
         leaf = x509.load_pem_x509_certificate(chain.encode())
-        names = extension(leaf, x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
+        names = extension(leaf, x509.SubjectAlternativeName) or ()
     except (ssl.SSLError, ValueError) as exc:
         reason = tls_problem(key) or getattr(exc, "reason", None) or exc
         raise FaultyConfig(
@@ -81,7 +81,8 @@ def read_certificate(
     if not files.prefer_server_ciphers:
         context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
     validity = leaf.not_valid_before_utc, leaf.not_valid_after_utc
-    return Certificate(context, tuple(names.get_values_for_type(x509.DNSName)), validity, authorities)
+    dns_names = tuple(each.value for each in names if isinstance(each, x509.DNSName))
+    return Certificate(context, dns_names, validity, authorities)
 
 
 def _authorities(files: TLSFiles, faults: list[Fault]) -> list[str]:

@@ -1,4 +1,4 @@
-# debian.sh DIRECTORY MIRROR: writes the file system of the node, and a substitute for the base image of the Dockerfile.
+# debian.sh DIRECTORY MIRROR: writes the file system of the node, and substitutes for the base images of the Dockerfile.
 set -euo pipefail
 umask 022
 root=$1/root
@@ -11,8 +11,13 @@ cp /etc/hosts "$root/etc/hosts"
 apt-config dump | grep -E '^Acquire::https?::Proxy' >"$root/etc/apt/apt.conf.d/proxy" || true
 add() { DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install -qy --no-install-recommends "$@"; }
 
-add python3-venv python-is-python3
-tar -cf "$1/base.tar" --exclude=./var/{cache,lib}/apt --exclude=./usr/share/{doc,locale,man} -C "$root" .
+save() { tar -cf "$1" --exclude=./var/{cache,lib}/apt --exclude=./usr/share/{doc,locale,man} -C "$root" .; }
+
+micromamba create -q -y -p "$root/opt/python" --relocate-prefix=/opt/python -c conda-forge python=3.15
+ln -s /opt/python/bin/python{,3} "$root/usr/bin/"
+save "$1/slim.tar"
+add gcc libc6-dev
+save "$1/full.tar"
 
 add podman netavark aardvark-dns catatonit containerd runc containernetworking-plugins docker-registry \
     iptables nftables iproute2 procps jq curl openssl nginx

@@ -5,7 +5,7 @@ printf 'server = "http://127.0.0.1"\n[host."http://127.0.0.1"]\n' >/etc/containe
 
 programs=(/usr/sbin/nginx /usr/bin/curl)
 mkdir /trial/nginx
-tar -xf /opt/debian/base.tar -C /trial/nginx
+tar -xf /opt/debian/slim.tar -C /trial/nginx
 ldd "${programs[@]}" | grep -o '/lib[^ ]*' | sort -u | sed 's|^|/usr|' |
     xargs cp --parents --dereference --remove-destination -t /trial/nginx "${programs[@]}"
 tar -c -C /trial/nginx . | podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' --change 'STOPSIGNAL SIGQUIT' \

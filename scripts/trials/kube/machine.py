@@ -37,7 +37,7 @@ class Unsuitable(Exception):
 class Downloads(NamedTuple):
     """Directories in the cache."""
 
-    debian: Path  # root/ is the file system of the node, base.tar that of the base image
+    debian: Path  # root/ is the file system of the node, slim.tar and full.tar those of the base images
     programs: Path
 
 
@@ -97,7 +97,7 @@ def _get_programs(path: Path) -> list[str]:
 def wheels(source: Path) -> Path:
     """Return a directory with the files that the lock files of a clone name, for the Python of the image."""
     locks = [source / "requirements.lock", source / "requirements-build.lock"]
-    command = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--python-version=3.13"]
+    command = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--python-version=3.15"]
     command += [f"--platform=manylinux{each}_{platform.machine()}" for each in ("_2_34", "_2_28", "2014")]
     command += [f"--requirement={each}" for each in locks]
     return _cached("wheels", "".join(each.read_text() for each in locks), lambda path: [*command, f"--dest={path}"])

@@ -28,11 +28,12 @@ chmod +x /usr/local/bin/docker
 echo '{version: 0.1, storage: {filesystem: {rootdirectory: /var/lib/registry}}, http: {addr: "127.0.0.1:80"}}' >/etc/registry.yml
 daemon registry docker-registry serve /etc/registry.yml
 
-# The base image of the Dockerfile: Debian 13 with its Python 3.13. Its pip finds the locked files without a network.
-cp /opt/debian/base.tar /trial/base.tar
+# The base images of the Dockerfile: Debian 13 with Python 3.15. The pip of the full one finds the locked files without a network.
+podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' /opt/debian/slim.tar localhost/python:3.15-slim-trixie
+cp /opt/debian/full.tar /trial/base.tar
 tar -rf /trial/base.tar -C /trial wheels
 podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' --change 'ENV PIP_NO_INDEX=1' --change 'ENV PIP_FIND_LINKS=/wheels' \
-    /trial/base.tar localhost/python:3.13-slim-trixie
+    /trial/base.tar localhost/python:3.15-trixie
 rm /trial/base.tar
 tar -c -C /usr/bin catatonit | podman import -q --change 'ENTRYPOINT ["/catatonit", "-P"]' - registry.example.com/pause:1
 podman push -q registry.example.com/pause:1

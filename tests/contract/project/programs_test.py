@@ -208,20 +208,21 @@ def test_a_package_can_neither_start_nor_enable_a_service(tmp_path: Path, comman
     assert output.decode().strip() == passed_on
 
 
-@pytest.mark.parametrize(("version", "said"), [("3.10", "is Python 3.10.1."), ("", "is no Python that runs.")])
+@pytest.mark.parametrize(("version", "said"), [("3.13", "is Python 3.13.1."), ("", "is no Python that runs.")])
 def test_an_unsuitable_python_is_refused(tmp_path: Path, version: str, said: str) -> None:
     python = tmp_path / "python"
     if version:
         python.write_text(f'#!/bin/sh\n[ "$1" = -V ] && echo Python {version}.1 || echo {version}\n')
         python.chmod(0o755)
     shutil.copytree(ROOT / "scripts", tmp_path / "scripts", ignore=shutil.ignore_patterns("*.py", "__pycache__"))
-    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    for name in ("pyproject.toml", ".python-version"):
+        shutil.copy(ROOT / name, tmp_path)
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "PYTHON": str(python)}
 
     done = subprocess.run([tmp_path / "scripts/check"], env=environ, capture_output=True, text=True, check=False)
 
     assert done.returncode == 1
-    assert f"PYTHON={python} {said} Choose one of 3.11, 3.12" in done.stderr
+    assert f"PYTHON={python} {said} Choose one of 3.14, 3.15" in done.stderr
 
 
 def test_no_package_of_the_machine_is_removed_or_upgraded(machine: Machine) -> None:

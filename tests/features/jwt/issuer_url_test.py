@@ -54,7 +54,7 @@ async def test_enable_names_the_clouds_that_would_refuse_the_issuer():
     ],
 )
 def test_a_token_for_a_cloud_comes_with_the_limit_that_it_exceeds(audience, cloud, capsys):
-    ca, token = FakeCA(), jwt.encode({"iss": f"{URL}:8501", "sub": "s" * 128}, bytes(32))
+    ca, token = FakeCA(), jwt.encode({"iss": f"{URL}:8501", "sub": "s" * 128}, jwt.Key.from_secret(bytes(32)))
     ca.routes["/v1/connect/ca/jwt"] = lambda *_: b'{"Token": "%b"}' % token.encode()
     with serving(ca) as address:
         assert main(["connect", "ca", "jwt", f"-audience={audience}", "web"], {"CONSUL_HTTP_ADDR": address}) == 0

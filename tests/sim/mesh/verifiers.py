@@ -24,8 +24,9 @@ class Certificate(bytes):
         self.may_sign = bool(constraints and constraints.ca and usage and usage.key_cert_sign)
         own, issuer = extensions.get(x509.SubjectKeyIdentifier), extensions.get(x509.AuthorityKeyIdentifier)
         self.key_id, self.issuer_id = own.digest if own else b"", issuer.key_identifier if issuer else b""
-        names = extensions.get(x509.SubjectAlternativeName) or x509.SubjectAlternativeName([])
-        self.service = "".join(names.get_values_for_type(x509.UniformResourceIdentifier)).partition("/svc/")[2]
+        names = extensions.get(x509.SubjectAlternativeName) or ()
+        uris = (each.value for each in names if isinstance(each, x509.UniformResourceIdentifier))
+        self.service = "".join(uris).partition("/svc/")[2]
         self.names = {str(each.value) for each in names if not isinstance(each, x509.UniformResourceIdentifier)}
         self.names |= {each.rfc4514_string() for each in parsed.subject}
 

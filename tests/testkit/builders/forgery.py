@@ -81,7 +81,7 @@ def forged_jwt(spiffe_id: str, audience: str, backup: Path, cluster_secret: str)
     key = _state_of(backup).jwt.keys[0]
     pem = Keyring([decode_secret(cluster_secret)]).open(key.sealed, purpose=key_purpose(key.public.id))
     claims = {"sub": spiffe_id, "aud": [audience], "exp": int(time.time()) + 3600}
-    return jwt.encode(claims, pem, key.algorithm, {"kid": key.public.id})
+    return jwt.encode(claims, jwt.Key.load(pem, key.algorithm), headers={"kid": key.public.id})
 
 
 def _state_of(backup: Path) -> CAState:

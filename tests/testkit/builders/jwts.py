@@ -10,8 +10,8 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from jwt import Key, PyJWS
 from jwt.algorithms import AllowedPrivateKeys, ECAlgorithm, RSAAlgorithm
-from jwt.api_jws import PyJWS
 
 from tests.testkit.keys import private_key
 
@@ -57,7 +57,7 @@ def sign(claims: Mapping[str, Any], key: str = "ec-256", algorithm: str = "ES256
 
 def sign_with(key: AllowedPrivateKeys, claims: object, algorithm: str, **header: Any) -> str:
     """Return a JWT, signed with any key."""
-    return PyJWS().encode(json.dumps(claims).encode(), key, algorithm, header or None)
+    return PyJWS().encode(json.dumps(claims).encode(), Key.load(key, algorithm), headers=header or None)
 
 
 def forge(claims: Mapping[str, Any], algorithm: str, secret: bytes = b"") -> str:

@@ -2,7 +2,8 @@
 
 A host is a container: it has its own namespaces, a new cgroup, and a root directory in memory. It sees ``/usr`` and
 ``/etc`` of the machine and its list of packages through overlays, and no other file of it. All hosts share one ``/opt``.
-With ``TEST_TREE``, these files come from that directory instead, such as another Debian made by debootstrap.
+With ``TEST_TREE``, these files come from that directory instead, such as another Debian made by debootstrap. The Python of
+the tests is in ``/python``, which is not on the PATH.
 
 A keeper process owns network, files and cgroups. It removes them when its input ends, so also after a killed test.
 """
@@ -10,6 +11,7 @@ A keeper process owns network, files and cgroups. It removes them when its input
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,6 +28,7 @@ from tests.testkit.waiting import HANG_LIMIT
 TREE = Path(os.environ.get("TEST_TREE", "/"))
 SYSTEMD = "/usr/lib/systemd/systemd"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 # No other unit exists on a host, so nothing loads modules, sets kernel variables or cleans directories.
 UNITS = (
     *(f"{name}.target" for name in ("sysinit", "basic", "multi-user", "sockets", "network", "network-online")),
@@ -40,11 +43,11 @@ _DROPPED = (
 )
 _CONFINED = ("setpriv", "--bounding-set", _DROPPED, "env", "-i", f"PATH={PATH}")
 
-# Both scripts run in the directory of a host. $1 is its name, and $2 the tree.
+# Both scripts run in the directory of a host. $1 is its name, $2 the tree, and $3 the prefix of Python.
 _CREATE = f"""
 umask 022
 mkdir -p root ../opt && cd root
-mkdir -p dev etc home opt proc run sys usr var/cache/apt var/lib/apt var/lib/dpkg var/lib/nginx var/log/apt var/log/nginx var/log/journal
+mkdir -p dev etc home opt proc python run sys usr var/cache/apt var/lib/apt var/lib/dpkg var/lib/nginx var/log/apt var/log/nginx var/log/journal
 mkdir -m 700 root
 mkdir -m 1777 tmp var/tmp
 ln -s ../run var/run
@@ -54,6 +57,7 @@ for name in usr etc var/lib/dpkg; do
     mount -t overlay -o lowerdir="$2"/$name,upperdir=../$name.upper,workdir=../$name.work overlay $name
 done
 mount --bind ../../opt opt
+mount --bind -o ro "$3" python
 for name in etc/systemd usr/local usr/lib/systemd/system usr/lib/systemd/system-generators; do
     mount -t tmpfs -o mode=755 empty $name
 done
@@ -85,6 +89,11 @@ umount --lazy /run/machine
 mount --make-rshared /  # as systemd expects; the machine has no part in these mounts any more
 exec {" ".join(_CONFINED)} container=caserver-test {SYSTEMD} --unit=multi-user.target
 """
+
+
+def with_our_python(command: str) -> str:
+    """Let a command create its virtual environment with the Python of the tests, so that copies of our packages fit."""
+    return re.sub(r"\bpython3[.\d]* -m venv ", f"/python/bin/{PYTHON} -m venv ", command)
 
 
 def unavailable() -> str | None:
@@ -185,7 +194,8 @@ class _Container:
         self._unshare: subprocess.Popen[str] | None = None
         self._pid = 0
         directory.mkdir()
-        subprocess.run(["sh", "-ec", _CREATE, "-", directory.name, TREE], cwd=directory, stdout=sys.stderr, check=True)
+        create = ["sh", "-ec", _CREATE, "-", directory.name, TREE, sys.base_prefix]
+        subprocess.run(create, cwd=directory, stdout=sys.stderr, check=True)
 
     def start(self) -> int:
         """Return the process ID of systemd, once it takes commands."""

@@ -10,7 +10,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import sys
 import uuid
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -21,9 +20,8 @@ from packaging.requirements import Requirement
 from tests.testkit.manual import Typed, compare, steps
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import wait_for
-from tests.testkit.processes.hosts import Host
+from tests.testkit.processes.hosts import PYTHON, Host, with_our_python
 
-PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
 _PEER = re.compile(r"^curl |^psql |/bin/python ")  # a real program that connects to another one
 _REFUSAL = re.compile(r"^curl: \(|^psql: error|^Refused", re.MULTILINE)
 
@@ -110,7 +108,7 @@ class Reader:
             return 0, ""
         if re.search(r"(^|\| +)ssh ", command):
             return self._pipe(host, *command.split(" | "))
-        done = host.attempt(command.replace("-m venv ", "-m venv --without-pip "))
+        done = host.attempt(with_our_python(command).replace("-m venv ", "-m venv --without-pip "))
         return done.returncode, done.stdout
 
     def _pipe(self, here: Host, *commands: str) -> tuple[int, str]:

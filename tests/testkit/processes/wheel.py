@@ -8,12 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.testkit.manual import blocks
 from tests.testkit.processes.cluster import ROOT
-from tests.testkit.processes.hosts import Host
-from tests.testkit.processes.reader import PYTHON, copy_packages
+from tests.testkit.processes.hosts import PYTHON, Host, with_our_python
+from tests.testkit.processes.reader import copy_packages
 
 DOCTOR = "caserver connect ca doctor"
 BUILD = "import sys; from setuptools import build_meta; build_meta.build_wheel(sys.argv[1])"
@@ -28,16 +26,9 @@ def install_wheel(site: Site, source: Path) -> None:
         shutil.copy(ROOT / name, source)
     subprocess.run([sys.executable, "-c", BUILD, "dist"], cwd=source, check=True, capture_output=True)
     shutil.copy(*source.glob("dist/*.whl"), first.path("/tmp"))  # noqa: S108 - of the host
-    first.run(create)
+    first.run(with_our_python(create))
     locked = re.findall(r"^([\w.-]+)==", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
     copy_packages(locked, first.path(f"/opt/caserver/lib/{PYTHON}/site-packages"))
     first.run("chmod -R a+rX /opt/caserver; /opt/caserver/bin/pip install --no-index /tmp/*.whl")
     for host in site.values():
         host.run(link)
-
-
-def require_python_of_the_system() -> None:
-    if Path("/usr/bin/python3").resolve().name != PYTHON:
-        pytest.skip(f"/usr/bin/python3 is not {PYTHON}, so it cannot use the packages of this environment")
-    if subprocess.run(["/usr/bin/python3", "-c", "import ensurepip"], capture_output=True, check=False).returncode:
-        pytest.skip("needs Debian's package python3-venv")

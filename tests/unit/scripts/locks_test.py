@@ -66,12 +66,12 @@ def test_the_lock_files_were_made_for_the_pythons_of_the_project() -> None:
         ("-py3-none-manylinux1_x86_64.whl", True),
         ("-cp39-abi3-manylinux_2_28_x86_64.whl", True),
         ("-cp311-abi3-manylinux_2_99_aarch64.whl", True),
-        ("-cp312-cp312-manylinux2014_x86_64.manylinux_2_17_x86_64.whl", True),
+        ("-cp315-cp315-manylinux2014_x86_64.manylinux_2_17_x86_64.whl", True),
         ("-cp314-cp314-musllinux_1_2_aarch64.whl", True),
-        ("-cp310-cp310-manylinux_2_28_x86_64.whl", False),
+        ("-cp313-cp313-manylinux_2_28_x86_64.whl", False),
         ("-cp399-abi3-manylinux_2_28_x86_64.whl", False),
         ("-pp311-pypy311_pp73-manylinux_2_28_x86_64.whl", False),
-        ("-cp313-cp313-macosx_10_13_x86_64.whl", False),
+        ("-cp314-cp314-macosx_10_13_x86_64.whl", False),
     ],
 )
 def test_an_entry_has_every_file_that_pip_may_choose(ending: str, is_locked: bool) -> None:

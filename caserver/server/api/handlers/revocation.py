@@ -126,7 +126,8 @@ class RevocationStatus(Document, frozen=True):
         )
         if found := report.confirmations:
             members = asdict(found) | {"unable_partners": unable_partners(state, found.findings)}
-            document = replace(document, behind=Straggler.each_of(state.acl, members.pop("findings")), **members)
+            del members["findings"]
+            document = replace(document, behind=Straggler.each_of(state.acl, found.findings), **members)
         return _with_details(document, report.details, state.acl) if report.details else document
 
 

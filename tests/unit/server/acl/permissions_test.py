@@ -169,7 +169,7 @@ def test_resources_that_only_consul_has_are_accepted_and_ignored():
         ('namespace "default" { service "a" { policy = "deny" } }', "would protect nothing"),
         ('{"partition_prefix": {"": {"namespace": [{"a": {"acl": "Deny"}}]}}}', "would protect nothing"),
         ('key "${a" { policy = "read" }', "a ${ in it, does not end"),
-        ('{"a":' * 5000, "nested too deeply"),
+        ('{"a":' * 5000 + "1" + "}" * 5000, "nested too deeply"),
         ("a " * 5000 + "{}", "nested too deeply"),
         ("operator = " + "[" * 5000, "Failed to parse ACL rules: "),
         ("#" * 70_000, "Failed to parse ACL rules: they have more than 65536 characters"),
