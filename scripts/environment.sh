@@ -8,7 +8,7 @@ source scripts/packages.sh
 
 pythons=$(sed -n 's/.*"Programming Language :: Python :: \(3\.[0-9]*\)".*/\1/p' pyproject.toml | xargs)
 usual=$(<.python-version)
-own_python=${XDG_CACHE_HOME:-$HOME/.cache}/caserver/python-$usual
+own_python=${XDG_CACHE_HOME:-~/.cache}/caserver/python-$usual
 
 version_of() { # PYTHON
     "$1" -c 'import sys; print("%d.%d" % sys.version_info[:2])' 2>/dev/null

@@ -347,10 +347,11 @@ class Client:
             self._connect(connection, route, method, target)
             headers = _headers(self._settings, once, takes_signs=self._on_sign is not None)
             headers |= {"Accept-Encoding": "gzip"} if self._takes_gzip else {}
-            response = connection.exchange(method, target, body, headers, self._on_sign and partial(self._sign, files))
-            answer = _read_body(response, into)
-            answer = unpacked(response, answer, ANSWER_MAX + 1) if self._takes_gzip else answer
-            is_reusable = response.status in _KEEPING and response.isclosed()
+            on_sign = self._on_sign and partial(self._sign, files)
+            with connection.exchange(method, target, body, headers, on_sign) as response:
+                answer = _read_body(response, into)
+                answer = unpacked(response, answer, ANSWER_MAX + 1) if self._takes_gzip else answer
+                is_reusable = response.status in _KEEPING and response.isclosed()
         except FileFailed as exc:
             raise exc.error from None
         except (OSError, HTTPException, _FilesChanged) as exc:
@@ -360,12 +361,13 @@ class Client:
         except ValueError:  # an impossible host name; from None, because http.client quotes headers in its messages
             raise _invalid(self._settings) from None
         finally:
-            if response is not None:
-                response.close()  # after "Connection: close", the connection no longer knows it
             self._release(key, connection, is_reusable=is_reusable)
         if response.status != _HTTP_OK:
             raise self._refusal(method, target, response, answer)
-        return Answer(response.headers, _whole(answer))
+        if len(answer) > ANSWER_MAX:
+            remedy = "ask for fewer items, or fetch the answer with another HTTP client, such as curl"
+            raise ClientError(f"the answer is larger than {ANSWER_MAX >> 20} MiB, the limit of this client", remedy)
+        return Answer(response.headers, answer)
 
     def _refusal(self, method: str, target: str, response: HTTPResponse, body: bytes) -> ClientError:
         error = _unexpected(response, body, is_verified=self._https and self._settings.verify)
@@ -499,13 +501,6 @@ def _read_body(response: HTTPResponse, into: BinaryIO | None) -> bytes:
     return b""
 
 
-def _whole(answer: bytes) -> bytes:
-    if len(answer) > ANSWER_MAX:
-        remedy = "ask for fewer items, or fetch the answer with another HTTP client, such as curl"
-        raise ClientError(f"the answer is larger than {ANSWER_MAX >> 20} MiB, the limit of this client", remedy)
-    return answer
-
-
 def new_idempotency_key() -> str:
     """Return a key for all attempts of one write."""
     return os.urandom(16).hex()
@@ -551,7 +546,7 @@ def _date_of(headers: Message) -> int | None:
 
     try:
         return int(parsedate_to_datetime(headers.get("Date", "")).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

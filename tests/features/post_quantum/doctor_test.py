@@ -13,9 +13,9 @@ from caserver.common.text.fields import Secret
 from caserver.health.algorithms import check_key_exchange, check_signatures
 from caserver.pki import tls
 from caserver.pki.csr import make_csr
-from caserver.pki.keys import encode_pem
 from caserver.pki.handshakes import handshake_failure
-from caserver.pki.post_quantum.library import TLSLibrary, has_mldsa
+from caserver.pki.keys import encode_pem
+from caserver.pki.post_quantum.library import TLSLibrary, _identity, has_mldsa
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from tests.features.post_quantum.rig import CA, OLD, able_fleet, to_mldsa, with_trial
 from tests.testkit.api.acl_world import get, put
@@ -211,7 +211,8 @@ async def test_a_program_without_mldsa_gets_a_warning_below_an_mldsa_root(fleet,
         await to_mldsa(fleet)
         after = await run(f"doctor -tls={address}", None)
 
-    lacks_it = handshake_failure(*await identity(fleet)) is not None
+    # The settings of an OpenSSL may allow only some sizes, so ``has_mldsa`` does not tell.
+    lacks_it = handshake_failure(*_identity(MLDSA_KEYS[65].generate())) is not None
     assert ["does not offer mldsa-65" in each for each in (before, after)] == [False, lacks_it]
 
 

@@ -117,7 +117,11 @@ class _Wire:
         self._far.send(f"{method} {target} HTTP/1.1\r\n{head}\r\n".encode() + (body or b""))
         reader = _Reader(self._receive)
         response = Response(SimpleNamespace(makefile=lambda _: reader), method=method, on_sign=on_sign)
-        response.begin()
+        try:
+            response.begin()
+        except BaseException:  # as in http.client
+            response.close()
+            raise
         self._world.note(f"{self._uplink.name} -> {self._server.name} {method} {target}: {response.status}")
         if response.status == 200:
             sent = reader.getvalue().partition(b"\r\n\r\n")[2]
