@@ -65,7 +65,7 @@ def _read(answer: Answer) -> BundleList:
 def _is_certificate(der: bytes) -> bool:
     try:
         load_certificate(encode_pem("CERTIFICATE", der))
-    except (ValueError, InvalidConfig):
+    except ValueError, InvalidConfig:
         return False
     return True
 

@@ -135,7 +135,7 @@ class Connection(http.client.HTTPConnection):
         self.response_class = partial(Response, on_sign=on_sign)  # type: ignore[assignment]
         try:
             self.request(method, target, body=body, headers=headers)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             if body is None or isinstance(body, bytes):
                 raise
             # The server refused the request before it had read all of it. Its answer says why.

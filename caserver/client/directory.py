@@ -11,7 +11,6 @@ import os
 import ssl
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
@@ -39,19 +38,18 @@ from caserver.pki.keys import load_private_key
 INTERVAL = 0.5  # seconds between two readings
 SIZE_MAX = 512 << 10  # bytes of a file; ``read_regular`` returns more than this of a larger one
 
-_Content = TypeVar("_Content")
 
 _log = logging.getLogger("caserver.client")
 
 
-class _File(Generic[_Content]):
+class _File[Content]:
     """A file in the first of some places that exists. It is parsed only when its content changes."""
 
-    def __init__(self, places: Sequence[Path], parse: Callable[[str], _Content]) -> None:
+    def __init__(self, places: Sequence[Path], parse: Callable[[str], Content]) -> None:
         self._places, self._parse = places, parse
         self._raw: bytes | None = None
         self.path = self._places[0]
-        self.content: _Content | None = None  # the last good one
+        self.content: Content | None = None  # the last good one
         self.problem = ""
 
     def read(self) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import IntEnum, auto
 from itertools import islice
-from typing import TypeVar
 
 from cryptography import x509
 from msgspec import Struct
@@ -24,7 +23,6 @@ Tags = tuple[str, ...]
 
 _KEPT = 4  # chains and trust bundles that may still be on their way to a program
 _OBSTACLES = tuple(Obstacle)  # the most urgent first
-_Key = TypeVar("_Key")
 
 
 class Strength(IntEnum):
@@ -185,12 +183,12 @@ def path_of(chain: Chain, bundle: TrustBundle) -> Tags:
     return tuple(found) if len(found) <= ROOTS_MAX else ()
 
 
-def _kept(known: Mapping[_Key, Tags], used: Collection[_Key | None]) -> dict[_Key, Tags]:
+def _kept[Key](known: Mapping[Key, Tags], used: Collection[Key | None]) -> dict[Key, Tags]:
     newest = {*islice(reversed([*known]), _KEPT)}
     return {each: tags for each, tags in known.items() if each in newest or each in used}
 
 
-def _oldest(known: Mapping[_Key, Tags], used: Collection[_Key | None]) -> Tags:
+def _oldest[Key](known: Mapping[Key, Tags], used: Collection[Key | None]) -> Tags:
     if not all(each in known for each in used):
         return ()
     return next((tags for each, tags in known.items() if each in used), ())

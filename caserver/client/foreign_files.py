@@ -29,6 +29,6 @@ def foreign_files(directory: Path) -> dict[str, Path]:
     """Return the files with the roots of partners, sorted by trust domain; OSError if they cannot be listed."""
     try:
         paths = [each for each in (directory / FEDERATED).iterdir() if each.suffix == ".pem"]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return {}
     return dict(sorted((each.stem, each) for each in paths if not foreign_domain_problem(each.stem))[:_FILES_MAX])

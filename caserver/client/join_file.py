@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from caserver.client.client import ClientError
 from caserver.common.join_string import InvalidMachineString, Invitation, JoinString, parse_invitation, parse_join
 from caserver.common.text.text_files import Unreadable, read_text
-
-T = TypeVar("T")
 
 
 def read_join(path: Path) -> JoinString:
@@ -23,7 +20,7 @@ def read_invitation(path: Path) -> Invitation:
     return _read(path, parse_invitation)
 
 
-def _read(path: Path, parse: Callable[[str], T]) -> T:
+def _read[T](path: Path, parse: Callable[[str], T]) -> T:
     try:
         return parse(read_text(path))
     except Unreadable as exc:

@@ -91,7 +91,7 @@ def _subject(jwt: str) -> object:
     try:
         claims = json.loads(base64.urlsafe_b64decode(jwt.split(".")[1] + "=="))
         return claims["iss"], claims["sub"]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return jwt
 
 
@@ -336,7 +336,7 @@ class Login:
             token = answer.json()
             ends, begins = (datetime.fromisoformat(token[name]) for name in ("ExpirationTime", "CreateTime"))
             secret, life = Secret(str(token["SecretID"])), (ends - begins).total_seconds()
-        except (TypeError, KeyError, ValueError):
+        except TypeError, KeyError, ValueError:
             raise ClientError("the answer to the login is not a token that expires; is this a caserver?") from None
         self._backoff.reset()
         self._former = self._secret, self._ends_at

@@ -5,17 +5,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import TypeVar
 
 from caserver.client.failures import ClientError, ConnectionFailed, UnexpectedResponse, decoded_json
 from caserver.common.former_sentences.notes import note_of
 from caserver.common.notes import NO_NOTE, Note
 
 _RETRY_PAUSE = 0.25  # seconds
-AnswerT = TypeVar("AnswerT")
 
 
-def until_listed(
+def until_listed[AnswerT](
     attempt: Callable[[], AnswerT], name: str, timeout: float, progress: Callable[[Note], None] | None
 ) -> AnswerT:
     """Return the answer of the first attempt that succeeds; ``Client.add_peer`` explains the rest."""

@@ -8,11 +8,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import TypeVar
 
 from caserver.common.environment import Entropy
 
-_Address = TypeVar("_Address")
 _STARTS = 1 << 32  # enough for every order of twelve servers
 
 
@@ -21,7 +19,7 @@ def random_start(entropy: Entropy) -> int:
     return int(entropy.uniform(0, _STARTS))
 
 
-def own_order(addresses: Sequence[_Address], start: int) -> list[_Address]:
+def own_order[Address](addresses: Sequence[Address], start: int) -> list[Address]:
     """Return the order with the number ``start``.
 
     It begins with the address at that index, modulo their number. The quotient chooses the next address in the same way. So a

@@ -214,7 +214,7 @@ class Servers:
         count, is_due, slow = len(idle), True, set[str]()
         try:
             while len(failures) < count:
-                self._require_open()  # before 3.11.6, Python can crash if a thread starts while the process ends
+                self._require_open()
                 if idle and (is_due or idle[0] not in failures):
                     at = idle.popleft()
                     self.runtime.start_thread(partial(self._ask, at, clients, results.put), "caserver roots")

@@ -129,7 +129,7 @@ def read_request(kind: Any, data: bytes) -> Any:
     """Parse a message of one of the classes above; InvalidRequest if it is malformed."""
     try:
         return kind.FromString(data)
-    except (DecodeError, UnicodeDecodeError):
+    except DecodeError, UnicodeDecodeError:
         raise InvalidRequest(f"the request is not a {kind.DESCRIPTOR.name}") from None
 
 

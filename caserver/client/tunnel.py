@@ -14,7 +14,6 @@ from collections.abc import Callable
 from contextlib import closing
 from functools import partial
 from http import HTTPStatus
-from typing import TypeVar
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from caserver.client.condition import SteadyCondition
@@ -31,7 +30,6 @@ _REMEDIES: dict[int, str] = {
     HTTPStatus.UNAUTHORIZED: "; check the user and the password in HTTPS_PROXY",
     HTTPStatus.PROXY_AUTHENTICATION_REQUIRED: "; write http://USER:PASSWORD@HOST:PORT, for basic authentication",
 }
-_T = TypeVar("_T")
 
 _needed: dict[tuple[str, int], bool] = {}  # for each server that this process has reached: whether by the proxy
 
@@ -72,7 +70,7 @@ class Route:
         parts = urlsplit(self._url)
         return f"through HTTPS_PROXY {host_port(parts.hostname or '', parts.port or 80)}"
 
-    def open(self, timeout: float, secure: Callable[[socket.socket], _T]) -> _T:
+    def open[T](self, timeout: float, secure: Callable[[socket.socket], T]) -> T:
         """Connect, and return the result of ``secure``, which makes the handshake; OSError if no way works.
 
         The error is that of the direct way, unless a tunnel has led to a failed handshake.
@@ -116,7 +114,7 @@ class Route:
         return found
 
     def _ask_proxy(self) -> socket.socket:
-        """Send CONNECT; OSError or ValueError. ``http.client`` would quote the proxy, and before 3.12 misspells IPv6."""
+        """Send CONNECT; OSError or ValueError. ``http.client`` would quote the proxy."""
         parts, (host, port) = urlsplit(self._url), self._server
         target = host_port(host.encode("idna").decode(), port)
         lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}", "User-Agent: caserver"]

@@ -5,17 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from caserver.common.environment import Clock
 
-T = TypeVar("T")
 
-
-def shielded(event: Awaitable[T]) -> asyncio.Future[T]:
+def shielded[T](event: Awaitable[T]) -> asyncio.Future[T]:
     """Return a future that ends like ``event``, and can be cancelled without it.
 
-    From Python 3.14 on, ``asyncio.shield`` logs a later exception of ``event`` as an error, even if its owner handles it.
+    ``asyncio.shield`` logs a later exception of ``event`` as an error, even if its owner handles it.
     """
     inner = asyncio.ensure_future(event)
     if inner.done():
@@ -59,7 +57,7 @@ async def first(*awaitables: Awaitable[object]) -> asyncio.Future[Any]:
     return winner
 
 
-async def within(clock: Clock, seconds: float, awaitable: Awaitable[T]) -> T:
+async def within[T](clock: Clock, seconds: float, awaitable: Awaitable[T]) -> T:
     """Await with a timeout on ``clock``; TimeoutError once it passes, and ``awaitable`` is cancelled."""
     async with clock.timeout(seconds):
         return await awaitable

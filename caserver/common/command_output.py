@@ -158,9 +158,7 @@ def _exchange(
 
 
 def _has_ended(process: subprocess.Popen[bytes]) -> bool:
-    """Return whether the process has ended. It stays a zombie if possible, so that its group keeps its number until ``_end``."""
-    if not hasattr(os, "waitid"):  # macOS before Python 3.13
-        return process.poll() is not None
+    """Return whether the process has ended. It stays a zombie, so that its group keeps its number until ``_end``."""
     return os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
 

@@ -15,12 +15,10 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
 from functools import cache
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from caserver.common.key_types import PrivateKey
-
-T = TypeVar("T")
 
 
 class Clock(Protocol):
@@ -62,7 +60,7 @@ class Entropy(Protocol):
 class Workers(Protocol):
     """Runs blocking functions off the event loop."""
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         """Run ``function(*args)`` and return its result."""
         ...
 
@@ -118,7 +116,7 @@ class SystemEntropy:
 class InlineWorkers:
     """Runs functions at once in the event loop, for tests and the simulator."""
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         """Run ``function(*args)``."""
         return function(*args)
 

@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from caserver.common.environment import Workers
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 SLICE = 8  # items in one call of a worker
 
@@ -34,7 +31,7 @@ class Lane:
         self._waiting = deque[_Slice]()
         self._running = set[asyncio.Task[None]]()
 
-    async def map(self, function: Callable[[T], R], items: Sequence[T]) -> list[R]:
+    async def map[T, R](self, function: Callable[[T], R], items: Sequence[T]) -> list[R]:
         """Return the result of ``function`` for each item. It should not raise: that fails all lists of the same call."""
         loop, results = asyncio.get_running_loop(), list[R]()
         for start in range(0, len(items), SLICE):

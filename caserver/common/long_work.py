@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Generator
-from typing import TypeVar
 
 from caserver.common.environment import Clock
 
-T = TypeVar("T")
-Steps = Generator[None, None, T]
+type Steps[T] = Generator[None, None, T]
 
 # Least and most seconds of a slice. A request needs several turns of the loop, so longer slices would delay clients.
 SLICE = 0.008
 SLICE_MAX = 0.02
 
 
-async def in_turns(clock: Clock, steps: Steps[T]) -> T:
+async def in_turns[T](clock: Clock, steps: Steps[T]) -> T:
     """Return the result of the work, and let other tasks run after each slice.
 
     A slice lasts as long as the other tasks have just run, so that a busy loop does not starve the work. The garbage collector
@@ -35,7 +33,7 @@ async def in_turns(clock: Clock, steps: Steps[T]) -> T:
             gc.enable()
 
 
-async def _sliced(clock: Clock, steps: Steps[T]) -> T:
+async def _sliced[T](clock: Clock, steps: Steps[T]) -> T:
     ends_at = clock.monotonic() + SLICE
     try:
         while True:
@@ -49,7 +47,7 @@ async def _sliced(clock: Clock, steps: Steps[T]) -> T:
         return result
 
 
-def at_once(steps: Steps[T]) -> T:
+def at_once[T](steps: Steps[T]) -> T:
     """Return the result of the work without a pause."""
     try:
         while True:

@@ -6,9 +6,6 @@ import asyncio
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class ThreadWorkers:
@@ -17,7 +14,7 @@ class ThreadWorkers:
     def __init__(self, count: int) -> None:
         self._pool = ThreadPoolExecutor(max_workers=count, thread_name_prefix="worker")
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         """Run ``function(*args)`` in a thread."""
         return await asyncio.get_running_loop().run_in_executor(self._pool, function, *args)
 
@@ -29,7 +26,7 @@ class ThreadWorkers:
 class DetachedWorkers:
     """Runs each function in a thread of its own. Unlike with a pool, the process ends even if a call hangs."""
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         """Run ``function(*args)`` in a new thread."""
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()

@@ -12,7 +12,6 @@ import warnings
 from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -97,8 +96,6 @@ _MLDSA_LEAF_KEY_USAGE = x509.KeyUsage(
 )
 LEAF_EXTENDED_KEY_USAGE = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH])
 
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
-
 
 def root_common_name(cluster_id: str, raw: bytes, *, provider: str = "consul") -> str:
     """Return ``pri-<8 base-36 digits>.<provider>.ca.<8 digits of the cluster id>.consul``; ``raw`` has 8 bytes or more."""
@@ -182,7 +179,7 @@ def to_pem(certificate: x509.Certificate) -> str:
     return certificate.public_bytes(Encoding.PEM).decode()
 
 
-def extension(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+def extension[Extension: x509.ExtensionType](certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:
     """Return the extension of this type, or None."""
     try:
         return certificate.extensions.get_extension_for_class(kind).value
@@ -238,7 +235,7 @@ def is_issued_by(certificate: x509.Certificate, issuer: x509.Certificate) -> boo
     """Return whether ``certificate`` names ``issuer`` and carries its signature."""
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 
@@ -265,7 +262,7 @@ def describe(pem: str) -> CertificateFacts:
     certificate = load_certificate(pem)
     try:
         public_key: object = certificate.public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         public_key = None  # key_info refuses it
     kind, bits = keys.key_info(public_key)
     constraints = extension(certificate, x509.BasicConstraints)

@@ -33,7 +33,7 @@ def only_other_cas(request: bytes, ours: Iterable[x509.Certificate]) -> str:
 def _shown(name: bytes) -> str:
     try:
         return printable(x509.Name.from_bytes(name).rfc4514_string()[:_NAME_MAX])
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return "a CA with an unreadable name"
 
 

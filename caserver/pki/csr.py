@@ -155,7 +155,7 @@ def _is_signed(request: x509.CertificateSigningRequest, key: keys.PublicKey) -> 
         if algorithm is not None:  # the same check, without parsing the key again
             key.verify(request.signature, request.tbs_certrequest_bytes, algorithm)
             return True
-    except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature):
+    except ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature:
         pass
     return False
 

@@ -223,5 +223,5 @@ def names_issuer_serial(certificate_pem: str) -> bool:
 def _key(certificate: x509.Certificate) -> object:
     try:
         return certificate.public_key()
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return None

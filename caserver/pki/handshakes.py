@@ -32,7 +32,7 @@ def negotiated_group(chain: str, key: Secret, bundle: tuple[str, ...]) -> int | 
         server, client = _contexts(chain, key, bundle)
         hellos = server_hellos(client)
         _shake_hands(server, client)
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         return None
     hello = hellos[-1]  # an earlier one asks for another key share
     at = _SESSION_ID_AT + 1 + hello[_SESSION_ID_AT] + _BEFORE_EXTENSIONS

@@ -87,5 +87,5 @@ def _mappings(authority: x509.Certificate) -> list[_Mapping]:
         der = authority.extensions.get_extension_for_oid(ExtensionOID.POLICY_MAPPINGS).value.public_bytes()
         # The decoder reads a list only as a member of a sequence.
         return asn1.decode_der(_Mappings, asn1.encode_der(_Wrapped(content=asn1.decode_der(asn1.TLV, der)))).content
-    except (x509.ExtensionNotFound, ValueError):
+    except x509.ExtensionNotFound, ValueError:
         return []

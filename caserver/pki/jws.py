@@ -62,7 +62,7 @@ def key_of_pem(text: str) -> VerifyingKey:
         data = "".join(each.pem for each in pem.blocks(text))
         is_certificate = pem.has_certificate(text)
         key = read_first(data).public_key() if is_certificate else load_pem_public_key(data.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         raise ValueError("is not a public key or certificate in PEM") from None
     return _verifying(key)
 
@@ -160,7 +160,7 @@ def _key_of_set(given: object) -> VerifyingKey | None:
         return None
     try:
         key = _verifying(_verifiers()[_READERS[given["kty"]]].from_jwk(given))
-    except (PyJWTError, KeyError, ValueError, TypeError, UnsupportedAlgorithm):
+    except PyJWTError, KeyError, ValueError, TypeError, UnsupportedAlgorithm:
         return None
     algorithms = key.algorithms & {algorithm} if algorithm else key.algorithms
     return VerifyingKey(key.key, algorithms, named) if algorithms and "verify" in uses else None

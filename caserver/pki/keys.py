@@ -96,7 +96,7 @@ def _is_sound(key: rsa.RSAPrivateKey) -> bool:
             return False
     try:
         key.public_key().verify(key.sign(b"", PKCS1v15(), hashes.SHA256()), b"", PKCS1v15(), hashes.SHA256())
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return False
     return True
 

@@ -81,7 +81,7 @@ class LeafCheck:
             if template.not_after > self._expires or ssl.DER_cert_to_PEM_cert(expected) != leaf_pem:
                 return False
             verify(signature, unsigned)
-        except (ValueError, OverflowError, InvalidSignature):
+        except ValueError, OverflowError, InvalidSignature:
             return False
         return True
 

@@ -87,7 +87,7 @@ def _valid(der: bytes, at: datetime) -> x509.Certificate | None:
         certificate = x509.load_der_x509_certificate(der)
         is_valid = certificate.not_valid_before_utc <= at <= certificate.not_valid_after_utc
         return certificate if is_valid and unreadable_part(certificate) is None else None
-    except (ValueError, x509.InvalidVersion):
+    except ValueError, x509.InvalidVersion:
         return None
 
 
@@ -112,7 +112,7 @@ def _service(leaf: x509.Certificate, trust_domain: str) -> str:
     """Return the service of a leaf of this trust domain, or nothing. Two clusters can have the same root."""
     try:
         identity = parse_service_uri(svid_id(leaf.public_bytes(Encoding.DER)))
-    except (ValueError, CaserverError):
+    except ValueError, CaserverError:
         return ""
     return identity.service if identity.trust_domain == trust_domain else ""
 
@@ -129,6 +129,6 @@ def _has_signed(leaf: x509.Certificate, signature: bytes, host_proof: str) -> bo
             key.verify(signature, message)
         else:
             return False
-    except (ValueError, InvalidSignature, UnsupportedAlgorithm):
+    except ValueError, InvalidSignature, UnsupportedAlgorithm:
         return False
     return True

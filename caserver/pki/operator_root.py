@@ -70,7 +70,7 @@ def cluster_id_of_root(pem: str) -> str | None:
     try:
         uris = (uri for each in read_chain(pem) for uri in uri_sans(load_certificate(each)))
         (found,) = {normalise_cluster_id(match[1]) for uri in uris if (match := _CLUSTER_URI.fullmatch(uri))}
-    except (InvalidConfig, ValueError):
+    except InvalidConfig, ValueError:
         return None
     return found
 

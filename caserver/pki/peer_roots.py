@@ -163,7 +163,7 @@ def _up_to(roots: Chain, chain: Chain) -> Chain:
 def _read(pem: str) -> Chain:
     try:
         return [load_certificate(each) for each in certificates(pem)]
-    except (ValueError, InvalidConfig):
+    except ValueError, InvalidConfig:
         return []
 
 

@@ -306,7 +306,7 @@ def _fault(der: bytes) -> str:
         root = load_certificate(text := encode_pem("CERTIFICATE", der))
         problem = next(_problems(root), None)
         tls.client_context(None, None, ca_pems=[text])  # OpenSSL must read it, too
-    except (InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError):
+    except InvalidConfig, ValueError, UnsupportedAlgorithm, ssl.SSLError:
         raise ValueError("has a root that is not a readable certificate") from None
     return f"has a root that programs would refuse: {named(root)} {problem}" if problem else ""
 

@@ -228,23 +228,20 @@ def peer_uri(connection: ssl.SSLObject | ssl.SSLSocket) -> str | None:
     der = connection.getpeercert(binary_form=True)
     try:
         uris = () if der is None else uri_sans(x509.load_der_x509_certificate(der))
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return None
     return uris[0] if len(uris) == 1 else None
 
 
 def verified_root(connection: ssl.SSLObject | ssl.SSLSocket) -> bytes | None:
     """Return the trust anchor (DER) at which the chain of the peer ended; None for a resumed session."""
-    # Python 3.13 offers this as ``get_verified_chain``.
-    found = connection._sslobj.get_verified_chain()  # type: ignore[union-attr]  # noqa: SLF001
-    return ssl.PEM_cert_to_DER_cert(found[-1].public_bytes()) if found else None
+    found = connection.get_verified_chain()
+    return found[-1] if found else None
 
 
 def presented_chain(connection: ssl.SSLObject | ssl.SSLSocket) -> str:
     """Return the certificates (PEM) that the peer presented, even if the handshake failed after that."""
-    # Python 3.13 offers this as ``get_unverified_chain``.
-    found = connection._sslobj.get_unverified_chain()  # type: ignore[union-attr]  # noqa: SLF001
-    return "".join(each.public_bytes() for each in found or ())
+    return "".join(map(ssl.DER_cert_to_PEM_cert, connection.get_unverified_chain()))
 
 
 def certificate_requests(context: ssl.SSLContext, after_chain: AfterChain | None = None) -> list[bytes]:

@@ -18,7 +18,7 @@ def svid_id(der: bytes | None) -> str:
         leaf = x509.load_der_x509_certificate(der or b"")
         uris = uri_sans(leaf)
         constraints, usage = extension(leaf, x509.BasicConstraints), extension(leaf, x509.KeyUsage)
-    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         raise ValueError("the certificate of the peer has no SPIFFE ID") from None
     if len(uris) != 1 or domain_of(uris[0]) is None:
         raise ValueError("the certificate of the peer has no SPIFFE ID")

@@ -17,14 +17,12 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
 from http import HTTPStatus
-from typing import TypeVar
 
 from caserver.server.raft.mailbox import settle
 from scripts.benchmarks.wrk import Failed
 
 Address = tuple[str, int]
 Answer = tuple[dict[str, str], bytes]  # headers in lower case, and body
-T = TypeVar("T")
 _SWEEP = 0.5  # seconds between two searches for timeouts
 _LATE = 2.0  # seconds by which such a search may be late without a report
 _TRAFFIC = struct.Struct("120xQQII")  # of TCP_INFO: bytes sent and received, segments sent and received
@@ -156,11 +154,11 @@ class Connection:
             return data
         raise ConnectionResetError
 
-    async def _when_ready(self, step: Callable[[], T]) -> T:
+    async def _when_ready[T](self, step: Callable[[], T]) -> T:
         while True:
             try:
                 return step()
-            except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+            except ssl.SSLWantReadError, ssl.SSLWantWriteError:
                 pass  # the exception must not live while the task waits
             await self._event()
 

@@ -202,7 +202,7 @@ async def call(port: int, request: bytes, seconds: float, connection: Connection
             async with asyncio.timeout(TIMEOUT):
                 connection = connection or await Connection.open(port)
                 status = await connection.ask(request)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             status = NO_ANSWER
         if status == OK:
             answers.latencies.append(time.perf_counter() - due)

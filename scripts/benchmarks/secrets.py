@@ -102,7 +102,7 @@ class Site:
             return time.monotonic(), processor_seconds([self.signer.process.pid]), everything, self.watched.writes
 
         began = read()
-        return lambda: Step(*map(operator.sub, read(), began))
+        return lambda: Step(*map(operator.sub, read(), began, strict=True))
 
     def await_leaves(self) -> None:
         """Wait until each Secret has a leaf of the active root."""
@@ -142,7 +142,7 @@ def start(options: argparse.Namespace, directory: Path, stack: ExitStack) -> Sit
     grant(kubernetes, blocks)
     watched = Watched(kubernetes)
     if options.check:
-        titles = dict(zip(map(str, PODS.hosts()), blocks, strict=False))
+        titles = dict(zip(map(str, PODS.hosts()), blocks, strict=True))
         for address, title in titles.items():
             expose(kubernetes, title, PORT, [endpoint(mounting_pod(kubernetes, title, "app"), address, ready=True)])
         stack.enter_context(

@@ -97,7 +97,7 @@ class CSRs:
         keys = [new_key() if new_key else ec.generate_private_key(ec.SECP256R1()) for _ in services]
         self._public_keys = {public_key_der(key.public_key()) for key in keys}
         uris = [ServiceID(trust_domain, "dc1", service).uri for service in services]
-        self._texts = list(map(make_csr, keys, uris))
+        self._texts = list(map(make_csr, keys, uris, strict=True))
 
     def arguments(self, file: Path, method: str, headers: Iterable[str], body: Callable[[str], object]) -> list[str]:
         """Write a request for each CSR, with its header, to a file; return the arguments of load.lua."""
@@ -195,7 +195,7 @@ class Mesh:
             case "cached-leaf":
                 for service in self._services:  # new leaves may have displaced them
                     wait_for(f"the leaf of {service}", partial(self._has_leaf, node, service))
-                cached = write_requests(file, map(partial(Varied, "GET"), self._services, headers))
+                cached = write_requests(file, map(partial(Varied, "GET"), self._services, headers, strict=True))
                 return Load(
                     f"{node.url}{LEAF}/", self._check_leaves, self.headers, ["varied", cached], self._services[-1]
                 )
@@ -210,7 +210,7 @@ class Mesh:
             case "jwt" if self._csrs is not None:
                 leader.put(f"{JWT}-issuer", {}, token=MANAGEMENT).json()
                 bodies = (json.dumps({"Service": each, "Audiences": ["db"]}) for each in self._services)
-                tokens = write_requests(file, map(partial(Varied, "PUT", ""), headers, bodies))
+                tokens = write_requests(file, map(partial(Varied, "PUT", ""), headers, bodies, strict=True))
                 return Load(node.url + JWT, partial(self._check_tokens, leader), _JSON, ["issuing", tokens])
         return None
 

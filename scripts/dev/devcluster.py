@@ -172,7 +172,7 @@ def play(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
             more = hsm.invitation(cluster, device) if device else vault.invitation(server, directory) if server else ""
             print(more, flush=True)
             remain(cluster)
-    except (NotInTime, AssertionError, OSError):
+    except NotInTime, AssertionError, OSError:
         print(cluster.logs(), file=sys.stderr)
         raise
 

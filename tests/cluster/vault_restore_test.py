@@ -79,7 +79,7 @@ class Rig:
             while True:
                 try:
                     return await self.through.sign()
-                except (CaserverError, AssertionError):
+                except CaserverError, AssertionError:
                     await asyncio.sleep(RETRY)
 
         return await asyncio.wait_for(repeat(), HANG_LIMIT)

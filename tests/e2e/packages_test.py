@@ -20,7 +20,9 @@ from tests.testkit.processes.cluster import ROOT, wait_for
 
 pytestmark = pytest.mark.story
 
-PAGE = f"lib/python{runtime.PYTHON}/site-packages/caserver/server/ui/index.html"  # a server reads it at the first request
+PAGE = (
+    f"lib/python{runtime.PYTHON}/site-packages/caserver/server/ui/index.html"  # a server reads it at the first request
+)
 NEWER = "<!-- newer -->"
 # How to install a file, and how to remove it. The rpm of Debian does not know the libraries of the system.
 WAYS = {

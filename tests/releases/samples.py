@@ -28,7 +28,7 @@ def has_all(found: Any, wanted: Any) -> bool:
     if isinstance(wanted, dict):
         return all(key in found and has_all(found[key], value) for key, value in wanted.items())
     if isinstance(wanted, list):
-        return len(found) == len(wanted) and all(map(has_all, found, wanted))
+        return len(found) == len(wanted) and all(map(has_all, found, wanted, strict=True))
     return found == wanted
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
 from contextlib import contextmanager, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from caserver.errors import CaserverError
 from caserver.server.operations.cluster import AddPeer, FinishUpgrade, RemovePeer
@@ -18,7 +18,6 @@ from tests.sim.fleet import NAMES, Fleet
 from tests.sim.node import TIMING, Life, Node
 from tests.sim.workload import Clients, GaveUp
 
-T = TypeVar("T")
 LEVEL = 2  # of the cluster, from which on servers can be changed
 AT_ONCE = 3  # operators
 SERVERS_MAX = 6
@@ -307,7 +306,7 @@ class ListOperators:
         leading = [life for life in self._faults.lives if life.name in names and life.engine._core.is_leader()]
         return max(leading, key=lambda life: life.engine._core.term(), default=None)
 
-    async def _found(self, find: Callable[[], T], *, seconds: float) -> T:
+    async def _found[T](self, find: Callable[[], T], *, seconds: float) -> T:
         end = self._loop.time() + seconds
         while not (found := find()) and self._loop.time() < end:  # noqa: ASYNC110 - virtual time
             await asyncio.sleep(0.01)

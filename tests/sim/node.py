@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import cache, partial
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -31,7 +31,7 @@ from caserver.server.keys.raft_keys import StorageKeys
 from caserver.server.node.frames import decode_request, encode_answer
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations.ca import LeavesSigned
-from caserver.server.operations.request import Answer, AnswerT, Request
+from caserver.server.operations.request import Answer, Request
 from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.providers.pkcs11.factory import Pkcs11Factory
 from caserver.server.providers.ports import ProviderFactory
@@ -65,7 +65,6 @@ from tests.testkit.doubles.fakes import SeededEntropy
 from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
 from tests.testkit.rigs.nodes import verify_chains
 
-T = TypeVar("T")
 HANDSHAKES = 0.1  # share of proofs with real handshakes
 EPOCH = datetime(2026, 3, 1, 12, tzinfo=UTC)  # the begin of every simulation
 DATACENTER = "dc1"
@@ -104,7 +103,7 @@ class SimWorkers:
     def __init__(self, chance: random.Random) -> None:
         self._chance = chance
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         await asyncio.sleep(self._lag())
         shorter: Any = verify_chains if function == prove and self._chance.random() > HANDSHAKES else function
         result: T = shorter(*args)
@@ -185,7 +184,7 @@ class SimLeader(LeaderClient):
 
     life: Life
 
-    async def execute(self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
+    async def execute[AnswerT: Answer](self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         REQUEST.set(request)
         answer = await super().execute(caller, request)
         if isinstance(answer, LeavesSigned) and self.life.alive:

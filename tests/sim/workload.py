@@ -412,10 +412,10 @@ class Clients:
         change.in_progress += 1
         try:
             answer = await self.ask(life, lambda: life.leader.execute(caller, change.request))
-        except (CommitUnknown, GaveUp):
+        except CommitUnknown, GaveUp:
             change.unknown = True
             raise
-        except (Conflict, InvalidConfig):
+        except Conflict, InvalidConfig:
             change.rejected = True
             raise
         except CaserverError as exc:

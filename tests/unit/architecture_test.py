@@ -378,11 +378,6 @@ def test_clock_randomness_and_threads_are_passed_in() -> None:
     assert set(uses) == AMBIENT_OWNERS, uses
 
 
-def test_no_pattern_repeats_a_group_possessively() -> None:
-    """Python 3.11.2 of Debian 12 matches ``(?:...)*+`` wrongly. Write ``(?>(?:...)*)``, which means the same."""
-    assert [path.name for path in PACKAGE.rglob("*.py") if re.search(r"\)([*+?]|\{[\d,]+\})\+", path.read_text())] == []
-
-
 def test_files_are_short_and_well_named() -> None:
     paths = [path for folder in ("caserver", "tests", "scripts") for path in (ROOT / folder).rglob("*.py")]
     lengths = {str(path.relative_to(ROOT)): len(path.read_bytes().splitlines()) for path in paths}

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NamedTuple, Never, cast
 
 from caserver.cli.access.texts import AccessPrinter
-from caserver.cli.calls.api import API, AnswerT, BodyT, CallFailed, api_flags
+from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase, worded
@@ -51,7 +51,7 @@ class ACL:
         """The time of the latest answer, by the clock of the server."""
         return server_now(self._answer.headers) if self._answer else None
 
-    def ask(
+    def ask[AnswerT, BodyT](
         self,
         action: Phrase,
         route: Endpoint[AnswerT, BodyT],
@@ -63,7 +63,7 @@ class ACL:
         self._answer = self._api.send(action, route, body=body, query=query)
         return route.decode(self._answer)
 
-    def read(self, kind: str, route: Endpoint[AnswerT, Never], name: str, *, by: str) -> AnswerT:
+    def read[AnswerT](self, kind: str, route: Endpoint[AnswerT, Never], name: str, *, by: str) -> AnswerT:
         """Return the object of a kind, such as ``auth method``; ``by`` says whether ``name`` is its ID or name."""
         try:
             return self.ask(Action('read {kind} "{name}"', kind=kind, name=name), route.of(name))
@@ -101,7 +101,7 @@ class ACL:
             text = printer.deleted(kind.noun, name, self.parsed.text("name"))
             show_data(self.parsed, {"ID": name, "Deleted": not is_missing}, lambda _: text)
 
-    def show(
+    def show[AnswerT](
         self, document: AnswerT, as_text: Callable[[AnswerT, bool], str], *, done: str = "", was_first: bool = False
     ) -> None:
         """Print a document; text output also has the result ``done``. ``as_text`` also gets the flag -meta.
@@ -115,7 +115,7 @@ class ACL:
 
         show_data(self.parsed, document, text)
 
-    def show_list(
+    def show_list[AnswerT](
         self, items: AnswerT, long: Callable[[AnswerT, bool], str], short: Callable[[AnswerT], Listing]
     ) -> None:
         """Print a list; see ``lists.show_list``."""
@@ -136,7 +136,7 @@ def full_id(action: Phrase, kind: Collection, given: str, read_ids: Callable[[],
     return found[0]
 
 
-def as_body(_route: Endpoint[AnswerT, BodyT], known: AnswerT) -> BodyT:
+def as_body[AnswerT, BodyT](_route: Endpoint[AnswerT, BodyT], known: AnswerT) -> BodyT:
     """Return an object that was read as the start of its update, so that members of later releases stay.
 
     The server ignores the members that only it may set.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Final, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Literal, cast
 
 from caserver.cli.access.acl import (
     ACL,
@@ -22,7 +22,6 @@ from caserver.cli.access.acl import (
 )
 from caserver.cli.access.texts import PLAIN, AccessPrinter, labelled
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import BodyT
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.frame.failures import Action, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
@@ -39,7 +38,6 @@ if TYPE_CHECKING:
         JWTConfig,
     )
 
-WrittenT = TypeVar("WrittenT", "AuthMethodAnswer", "BindingRuleAnswer")
 
 METHODS = Collection("auth method", "auth-methods", routes.DELETE_ACL_AUTH_METHOD_BY_NAME)
 RULES = Collection("binding rule", "binding-rules", routes.DELETE_ACL_BINDING_RULE_BY_ID)
@@ -48,7 +46,9 @@ AMBIGUOUS_NAME = (
 )
 
 
-def _write(acl: ACL, action: Phrase, route: Endpoint[WrittenT, BodyT], body: BodyT) -> WrittenT:
+def _write[WrittenT: (AuthMethodAnswer, BindingRuleAnswer), BodyT](
+    acl: ACL, action: Phrase, route: Endpoint[WrittenT, BodyT], body: BodyT
+) -> WrittenT:
     """Store an auth method or a binding rule, and print the warnings of the server."""
     written = acl.ask(action, route, body=body, query={"check": ""})
     written.pop("WarningCodes", None)

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Generic, NamedTuple
+from typing import NamedTuple
 
 from caserver.cli.access.acl import ACL
-from caserver.cli.calls.api import AnswerT
 from caserver.cli.files.out_files import output_file
 from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import Action, ActionFailed
@@ -25,7 +24,7 @@ OUT = Flag(
 )
 
 
-class NewSecret(NamedTuple, Generic[AnswerT]):
+class NewSecret[AnswerT](NamedTuple):
     """An answer with a secret."""
 
     document: AnswerT
@@ -40,7 +39,7 @@ def undelivered(subject: str, remedy: str) -> str:
     return f"The new {subject} is valid, but its secret could not be written.\n{remedy}"
 
 
-def show_secret(
+def show_secret[AnswerT](
     acl: ACL,
     created: NewSecret[AnswerT],
     as_text: Callable[[AnswerT, bool], str],
@@ -53,7 +52,7 @@ def show_secret(
         acl.show(created.document, as_text, done=done, was_first=was_first)
 
 
-def deliver(
+def deliver[AnswerT](
     acl: ACL,
     request: Callable[[], NewSecret[AnswerT]],
     as_text: Callable[[AnswerT, bool], str],

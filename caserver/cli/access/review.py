@@ -20,7 +20,7 @@ from caserver.cli.access.review_rows import LOGINS, MANAGEMENT, Row
 from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.first_root import may_lack_root
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API, AnswerT, api_flags
+from caserver.cli.calls.api import API, api_flags
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
@@ -104,7 +104,7 @@ def _read_record(api: API, since: datetime, errors: list[CommandFailed]) -> _Rec
     return _Record(since, datetime.fromisoformat(found["CompleteAfter"]) if found["CompleteAfter"] else None, edits)
 
 
-def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[Row]]]:
+def _readers[AnswerT](api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[Row]]]:
     """Return the functions that read rows, by the kinds of their rows."""
 
     def get(route: Endpoint[AnswerT, Never]) -> AnswerT:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Generic, Never, TypeVar
+from typing import TYPE_CHECKING, Never
 
 from caserver.cli.ca.consent import TRIAL_TIMEOUT, consent_query
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API, AnswerT, BodyT, CallFailed
+from caserver.cli.calls.api import API, CallFailed
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
@@ -23,13 +23,12 @@ if TYPE_CHECKING:
     from caserver.common.answers.ca import Configuration
     from caserver.common.answers.login import BindingRuleAnswer
 
-ValueT = TypeVar("ValueT")
 
 _READ = Action("read the cluster")
 
 
 @dataclass(frozen=True)
-class Stored(Generic[ValueT]):
+class Stored[ValueT]:
     """An object as the cluster has it."""
 
     value: ValueT | None = None  # None: the cluster lacks it
@@ -68,11 +67,11 @@ class Cluster:
         """The rules of all auth methods. The plan shows and deletes the same ones."""
         return self.read(routes.GET_ACL_BINDING_RULES)
 
-    def read(self, route: Endpoint[AnswerT, Never], query: Mapping[str, str] | None = None) -> AnswerT:
+    def read[AnswerT](self, route: Endpoint[AnswerT, Never], query: Mapping[str, str] | None = None) -> AnswerT:
         """Return the answer to a read; CallFailed."""
         return self._api.ask(_READ, route, query=query)
 
-    def read_if_there(self, route: Endpoint[AnswerT, Never]) -> AnswerT | None:
+    def read_if_there[AnswerT](self, route: Endpoint[AnswerT, Never]) -> AnswerT | None:
         """Like ``read``, but return None for a missing object."""
         try:
             return self.read(route)
@@ -81,7 +80,7 @@ class Cluster:
                 raise
             return None
 
-    def send(
+    def send[AnswerT, BodyT](
         self, route: Endpoint[AnswerT, BodyT], body: BodyT | None = None, query: Mapping[str, str] | None = None
     ) -> AnswerT:
         """Send a write, or ask for its plan; CallFailed."""
@@ -89,7 +88,7 @@ class Cluster:
 
 
 @dataclass
-class Guard(Generic[ValueT]):
+class Guard[ValueT]:
     """Keeps the writes of one object from undoing a change that the plan has not shown."""
 
     cluster: Cluster

@@ -7,21 +7,20 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, ClassVar, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Any, ClassVar, Literal, NamedTuple
 
 from caserver.cli.apply.blocks import Block
-from caserver.cli.apply.cluster import Cluster, Stored, ValueT
+from caserver.cli.apply.cluster import Cluster, Stored
 from caserver.cli.apply.hcl import Table, heading
 from caserver.cli.calls.api import CallFailed
 from caserver.cli.calls.retries import status_of
 from caserver.client import UnexpectedResponse
 
-DeclaredT = TypeVar("DeclaredT")
-OfAnyKind: TypeAlias = Any  # type: ignore[explicit-any]  # a kind gets back only the values that it has made
+type OfAnyKind = Any  # type: ignore[explicit-any]  # a kind gets back only the values that it has made
 
 
 @dataclass(frozen=True)
-class Declared(Generic[DeclaredT]):
+class Declared[DeclaredT]:
     """An object in a file."""
 
     name: str  # empty for the only object of its kind
@@ -33,7 +32,7 @@ Declarations = Mapping[str, Mapping[str, Declared[OfAnyKind]]]  # by kind, and b
 
 
 @dataclass(frozen=True)
-class Difference(Generic[DeclaredT, ValueT]):
+class Difference[DeclaredT, ValueT]:
     """An object that differs between the cluster and the files."""
 
     name: str
@@ -101,7 +100,7 @@ class Plan:
         return list(dict.fromkeys(write.change for write in self.writes))
 
 
-class Kind(ABC, Generic[DeclaredT, ValueT]):
+class Kind[DeclaredT, ValueT](ABC):
     """A kind of block: how a file declares its objects, and how the cluster stores and changes them."""
 
     key: str
@@ -137,7 +136,7 @@ class Kind(ABC, Generic[DeclaredT, ValueT]):
         """Return the text that all spellings of a name share."""
         return name
 
-    def check_together(self, _declared: Sequence[Declared[DeclaredT]]) -> None:
+    def check_together(self, _declared: Sequence[Declared[DeclaredT]]) -> None:  # noqa: B027 - most kinds have none
         """Note the faults that only several blocks have."""
 
     def warnings_alone(self, _declarations: Declarations) -> Iterable[str]:

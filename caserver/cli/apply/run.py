@@ -38,7 +38,7 @@ def apply(parsed: Parsed, environ: Mapping[str, str]) -> int:
     run = _Run(parsed, environ)
     try:
         return run.apply()
-    except (BrokenPipeError, OutputFailed):
+    except BrokenPipeError, OutputFailed:
         complain(f"Stopped, because the output cannot be written. {run.progress()}")
         raise
     except BaseException as exc:

@@ -13,12 +13,12 @@ from caserver.client import UnexpectedResponse
 from caserver.errors import ErrorCode
 
 if TYPE_CHECKING:
-    from caserver.cli.calls.api import API, AnswerT
+    from caserver.cli.calls.api import API
     from caserver.cli.calls.endpoint import Endpoint
     from caserver.common.answers.servers import Degradation
 
 
-def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT:
+def health_document[AnswerT](api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT:
     """Return the JSON answer, also if its status says that something is wrong."""
     try:
         return api.ask(Action("read {path}", path=route.path), route, query=query)
@@ -30,7 +30,7 @@ def health_document(api: API, route: Endpoint[AnswerT, Never], **query: str) -> 
         raise
 
 
-def optional(api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT | None:
+def optional[AnswerT](api: API, route: Endpoint[AnswerT, Never], **query: str) -> AnswerT | None:
     """Return an answer; None if the server cannot give it."""
     with suppress(CommandFailed):
         return api.ask(None, route, query=query)

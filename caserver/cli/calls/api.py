@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from errno import ENOENT
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.failover import Failover, OneServer
@@ -21,9 +21,6 @@ from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
 from caserver.errors import COMMANDS
-
-AnswerT = TypeVar("AnswerT")
-BodyT = TypeVar("BodyT")
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the server with. Also CASERVER_CACERT.", kind=Kind.READ),
@@ -134,7 +131,7 @@ class API:
         except ClientError as exc:
             raise CallFailed(failure, exc, self) from exc
 
-    def send(
+    def send[BodyT](
         self,
         failure: Phrase | None,
         route: Endpoint[object, BodyT],
@@ -147,7 +144,7 @@ class API:
         encoded = None if body is None else route.encode(body)
         return self.call(failure, route.method, route.path, query=query, body=encoded, idempotency_key=idempotency_key)
 
-    def ask(
+    def ask[AnswerT, BodyT](
         self,
         failure: Phrase | None,
         route: Endpoint[AnswerT, BodyT],

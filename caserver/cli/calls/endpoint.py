@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import json
 from dataclasses import dataclass, replace
-from typing import Generic, Self, TypeVar
+from typing import Self
 from urllib.parse import quote
 
 from caserver.client import Answer
 
-AnswerT_co = TypeVar("AnswerT_co", covariant=True)
-BodyT_contra = TypeVar("BodyT_contra", contravariant=True)
-
 
 @dataclass(frozen=True)
-class Endpoint(Generic[AnswerT_co, BodyT_contra]):
+class Endpoint[AnswerT, BodyT]:
     """One request of the API. The type of the body is ``Never`` if the request takes no JSON."""
 
     method: str
@@ -24,11 +21,11 @@ class Endpoint(Generic[AnswerT_co, BodyT_contra]):
         """Return the endpoint of one item, for a path that ends with a name or an ID."""
         return replace(self, path=self.path + quote(name, safe="", errors="surrogateescape"))
 
-    def encode(self, body: BodyT_contra) -> bytes:
+    def encode(self, body: BodyT) -> bytes:
         """Return the bytes of a request's body."""
         return json.dumps(body).encode()
 
-    def decode(self, answer: Answer) -> AnswerT_co:
+    def decode(self, answer: Answer) -> AnswerT:
         """Return the document in an answer; ClientError if it is not JSON. Its members are not checked."""
-        document: AnswerT_co = answer.json()
+        document: AnswerT = answer.json()
         return document

@@ -5,15 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from http import HTTPStatus
 from itertools import count
-from typing import TypeVar
 
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.output import complain, escaped
 from caserver.client import UnexpectedResponse
 
 OUTAGE_MAX = 90  # attempts, a second apart
-
-_Answer = TypeVar("_Answer")
 
 
 def status_of(failure: CommandFailed) -> int:
@@ -26,9 +23,9 @@ def is_refusal(failure: CommandFailed) -> bool:
     return 0 < status_of(failure) < HTTPStatus.INTERNAL_SERVER_ERROR
 
 
-def persistently(
-    send: Callable[[], _Answer], pause: Callable[[float], None], advice: str, *, is_first: bool = False
-) -> _Answer:
+def persistently[Answer](
+    send: Callable[[], Answer], pause: Callable[[float], None], advice: str, *, is_first: bool = False
+) -> Answer:
     """Send a request until a leader answers it. ``is_first``: no server has answered yet, so the address may be wrong."""
     for attempt in count(1):
         try:
@@ -46,7 +43,7 @@ def persistently(
     raise AssertionError("unreachable: the last attempt returns or raises")
 
 
-def patiently(send: Callable[[], _Answer], pause: Callable[[float], None]) -> _Answer:
+def patiently[Answer](send: Callable[[], Answer], pause: Callable[[float], None]) -> Answer:
     """Send a request, and once more if the leader asks for time."""
     try:
         return send()

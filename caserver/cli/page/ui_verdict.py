@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from http import HTTPStatus
 
 from caserver.cli.ca.checkup import Checkup
-from caserver.cli.calls.api import API, BodyT, CallFailed
+from caserver.cli.calls.api import API, CallFailed
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Phrase
@@ -22,7 +22,7 @@ class _RemembersRefusals(API):
         vars(self).update(vars(api), client=reader)
         self._refusals: dict[str, ClientError] = {}  # by path
 
-    def send(
+    def send[BodyT](
         self,
         failure: Phrase | None,
         route: Endpoint[object, BodyT],

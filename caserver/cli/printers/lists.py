@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from caserver.cli.frame.flags import Flag, Parsed, Takes
 from caserver.cli.printers.colour import plain
-from caserver.cli.printers.output import DocumentT, escaped, say, table
+from caserver.cli.printers.output import escaped, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.wording.printer import printer
 
@@ -30,7 +30,7 @@ class Listing(NamedTuple):
     prose: Sequence[str] = ()  # headings of the columns that may be shortened; never a name that commands take
 
 
-def show_list(
+def show_list[DocumentT](
     parsed: Parsed, document: DocumentT, long: Callable[[DocumentT], str], short: Callable[[DocumentT], Listing]
 ) -> None:
     """Print a document as JSON, in its ``long`` form, or with one line for each item."""

@@ -9,7 +9,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, TextIO, TypeVar, cast
+from typing import TYPE_CHECKING, TextIO, cast
 
 from caserver.cli.frame.flags import Flag, Parsed
 from caserver.cli.printers.colour import Colour, padded, paint, plain, rendered
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
 
     from caserver.errors import InvalidConfig
 
-DocumentT = TypeVar("DocumentT")
 
 _BLOCKS = {"Rules", "Config", "Faults"}  # members of answers that are printed as several lines
 _UNITS = (("y", 365 * 86400), ("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
@@ -71,7 +70,7 @@ def format_flag(*formats: str) -> Flag:
     return Flag("format", f"Output format. The default is {formats[0]}.", choices=formats)
 
 
-def show(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
+def show[DocumentT](parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Print a document: as JSON with ``-format=json``, otherwise as text."""
     if parsed.text("format") == "json":
         say(as_json(document))
@@ -84,7 +83,7 @@ def listed_faults(heading: str, exc: InvalidConfig) -> str:
     return heading + "".join(f"\n    {line}".rstrip(" ") for line in exc.detail.splitlines())
 
 
-def escaped(document: DocumentT) -> DocumentT:
+def escaped[DocumentT](document: DocumentT) -> DocumentT:
     """Return a text or JSON document with each value in one printable line, so that no value can forge a row."""
     return cast("DocumentT", _escaped(document))
 
@@ -116,7 +115,7 @@ def server_now(headers: Message) -> datetime | None:
 
     try:
         return parsedate_to_datetime(headers["Date"]).astimezone(UTC)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 
@@ -126,7 +125,7 @@ def left(not_after: str, now: datetime | None) -> str:
         return "-"
     try:
         seconds = int((datetime.fromisoformat(not_after) - now).total_seconds())
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return "-"
     if seconds <= 0:
         return "expired"

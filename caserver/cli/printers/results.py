@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from caserver.cli.frame.flags import Flag, Parsed
-from caserver.cli.printers.output import DocumentT, as_json, complain, say, show
+from caserver.cli.printers.output import as_json, complain, say, show
 from caserver.cli.wording.printer import printer
 
 DRY_RUN_DONE = "This is a dry run: nothing was changed."
@@ -19,7 +19,7 @@ SETUP_FORMAT = Flag(
 )
 
 
-def show_data(parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
+def show_data[DocumentT](parsed: Parsed, document: DocumentT, as_text: Callable[[DocumentT], str]) -> None:
     """Like ``output.show``, but the printer decides whether empty lines at the end stay."""
     show(parsed, document, lambda found: printer().data(as_text(found)))
 

@@ -97,7 +97,9 @@ def _store(folder: Folder, secrets: _Secrets, held: Sequence[str]) -> None:
         planned.insert(0, (folder.former, every))
     if folder.next.path.exists():
         lines = folder.next.lines()
-        planned.append((folder.next, list(map(secrets.plain.get, key_ids(lines, folder.next.path), lines))))
+        planned.append(
+            (folder.next, list(map(secrets.plain.get, key_ids(lines, folder.next.path), lines, strict=True)))
+        )
     contents = [(file, to_stored(content, file.sealing, _UNCHANGED)) for file, content in planned]
     if secrets.damaged:
         kept = SecretFile(folder.directory / _DAMAGED)

@@ -76,7 +76,7 @@ def convert(parsed: Parsed, environ: Mapping[str, str], *, seals: bool) -> None:
         before = [file.lines(may_be_empty=bool(folder and file is folder.former)) for file in files]
         # All commands run before the first file changes.
         sealer = _Sealer(parsed, folder, reloads=reloads)
-        after = list(map(sealer.sealed if seals else _plain, files, before))
+        after = list(map(sealer.sealed if seals else _plain, files, before, strict=True))
         for file, lines in zip(files, after, strict=True):
             file.replace(lines)
     except OSError as exc:

@@ -379,7 +379,7 @@ def run(parsed: Parsed, environ: Mapping[str, str]) -> None:
         _require_empty(out, ", or -add")
         whole = Path(os.path.realpath(out))
         written = _write(whole, {**copies, **_files(config, whole, cluster_id_from(entropy.bytes(16)))})
-    except (OutputFailed, BrokenPipeError):  # the folders of -add are complete
+    except OutputFailed, BrokenPipeError:  # the folders of -add are complete
         raise
     except OSError as exc:
         raise _unwritable(out, exc) from exc

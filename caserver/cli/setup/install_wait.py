@@ -47,7 +47,7 @@ def wait_for_cluster(config: AgentConfig, tell: Callable[[str], None] = say, *, 
         for each in settings:
             try:
                 reasons += _reasons(each)
-            except (ClientError, ValueError):
+            except ClientError, ValueError:
                 tell(f"{each.address} does not answer yet. A new cluster starts when all its servers run.")
                 return False
         if not reasons:

@@ -49,5 +49,5 @@ def joined_host(machine: Machine) -> str | None:
     """Return the ID of this host; None if it has not joined, or its state cannot be read."""
     try:
         return host_id(machine.at(places.STATE))
-    except (ClientError, OSError):
+    except ClientError, OSError:
         return None

@@ -162,7 +162,7 @@ def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     try:
         with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         pass
     except BlockingIOError as exc:
         raise CommandFailed(f"a server still uses {data_dir}; stop it, and run uninstall again") from exc

@@ -107,7 +107,7 @@ def _is_same_kind(former: bytes, new: Meta) -> bool:
     try:
         head = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16).decompress(former, 1 << 16)
         meta = json.loads(head[BLOCK:].partition(b"\0")[0])
-    except (zlib.error, ValueError, RecursionError):
+    except zlib.error, ValueError, RecursionError:
         return False
     is_snapshot = head.startswith(f"{META}\0".encode()) and isinstance(meta, dict) and "ConfigurationIndex" in meta
     return is_snapshot and bool(meta.get("Seal")) == bool(new.seal)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from enum import Flag, auto
-from typing import TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -55,7 +54,6 @@ class Barred(Struct, frozen=True):
 
 
 Record = Listed | Lost | Removed | Barred
-_R = TypeVar("_R", bound=Record)
 
 
 class News(Flag):
@@ -99,7 +97,7 @@ class KnownCA(Struct, frozen=True):
         """The record of the lost roots; they share their deadlines."""
         return next(iter(self.having(Lost).values()), None)
 
-    def having(self, kind: type[_R]) -> dict[str, _R]:
+    def having[R: Record](self, kind: type[R]) -> dict[str, R]:
         """Return the records of one kind."""
         return {name: each for name, each in self.records.items() if isinstance(each, kind)}
 

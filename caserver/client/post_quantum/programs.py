@@ -42,7 +42,7 @@ def verdict_of_program(shake: Shake, trial: Trial, spiffe_id: str = "") -> Verdi
         return next((each for each in verdicts if each is not Verdict.ACCEPTS), Verdict.ACCEPTS)
     except UnusableIdentity:
         return Verdict.OLD_LIBRARY
-    except (OSError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except OSError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return Verdict.NO_HANDSHAKE
 
 

@@ -54,7 +54,7 @@ class Acceptor:
         for _ in range(_SEEN_AT_ONCE):
             try:
                 connection, address = self.socket.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError as exc:
                 self._failed(exc)

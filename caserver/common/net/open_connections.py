@@ -10,12 +10,9 @@ from __future__ import annotations
 import ipaddress
 from collections import OrderedDict
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 
 _NEW_SHARE = 4  # a quarter of the places is reserved for new connections, so that they have time to send a request
 _HOST_BITS = 64
-
-C = TypeVar("C", bound=Hashable)
 
 
 def client_address(host: str) -> str:
@@ -31,7 +28,7 @@ def client_address(host: str) -> str:
     return f"{ipaddress.IPv6Address(int(address) >> _HOST_BITS << _HOST_BITS)}/{_HOST_BITS}"
 
 
-class OpenConnections(Generic[C]):
+class OpenConnections[C: Hashable]:
     """The connections of one listener; every method ignores a connection that is not open."""
 
     def __init__(self) -> None:

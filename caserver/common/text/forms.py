@@ -278,7 +278,7 @@ def document_in(text: str, *, max_values: int = _VALUES_MAX) -> tuple[dict[str, 
         document = untrusted_json.decode(text[start.end() : end], max_values=max_values)
     except json.JSONDecodeError as exc:
         raise WrongForm(f"it is JSON that is damaged or cut off in line {exc.lineno}", "get it again") from None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise WrongForm(
             "it is JSON that is too large, repeats a key, or has an invalid number", "get it again"
         ) from None
@@ -324,7 +324,7 @@ def roots_of(document: Mapping[str, Any]) -> list[bytes]:
     chains += [[each.get("asn1")] for each in entries(document, "x509_authorities")]
     try:
         return [base64.b64decode(each[0] if isinstance(each, list) else "?", validate=True) for each in chains]
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise WrongForm("it has a root whose x5c is not a list of certificates in base64", _AS_SPIFFE) from None
 
 
@@ -373,7 +373,7 @@ def _of_pkcs7(der: bytes) -> list[str]:
         warnings.simplefilter("ignore")  # about BER, which is usual in PKCS#7
         try:
             found = pkcs7.load_der_pkcs7_certificates(der)
-        except (ValueError, exceptions.UnsupportedAlgorithm, x509.InvalidVersion):
+        except ValueError, exceptions.UnsupportedAlgorithm, x509.InvalidVersion:
             raise WrongForm("it is PKCS#7 that is damaged, or has no certificate", "get it again") from None
         with suppress(ValueError, TypeError, KeyError):  # the parser of the caller reports an unreadable name
             issuers = {each.subject: each.issuer for each in found if each.subject != each.issuer}

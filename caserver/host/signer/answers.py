@@ -15,7 +15,7 @@ from functools import partial
 from heapq import nsmallest
 from http import HTTPStatus
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -47,7 +47,6 @@ _NO_KEY = (
     "no version of the API shows its key; upgrade the kubelet to 1.36, "
     f"or start the API server with --runtime-config={GROUP}/v1beta1=true"
 )
-_T = TypeVar("_T")
 _WaitsFor = Callable[[Leaf], float | None]
 
 _log = structlog.get_logger("caserver.signer")
@@ -321,7 +320,7 @@ class Answers:
             await kubernetes.write("POST", f"/api/v1/namespaces/{request.metadata.namespace}/events", event)
 
 
-async def _each(work: Iterable[Awaitable[_T]]) -> list[_T]:
+async def _each[T](work: Iterable[Awaitable[T]]) -> list[T]:
     """Run all at once, and end none of them early."""
     results = await asyncio.gather(*work, return_exceptions=True)
     for failure in (each for each in results if isinstance(each, BaseException)):

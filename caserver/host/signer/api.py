@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager
 from http import HTTPStatus
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -18,7 +18,6 @@ RUNNING = {"fieldSelector": "status.phase!=Succeeded,status.phase!=Failed"}
 _PAGE = 250  # objects in an answer
 _LISTS_MAX = 6  # at once; behind the lists of hundreds of namespaces, a renewal of the Lease would come too late
 _GRANT = "check that the namespace exists, and that the signer has its role; the Helm chart creates the roles"
-_T = TypeVar("_T")
 
 
 class KubernetesError(Exception):
@@ -56,11 +55,11 @@ class Kubernetes:
         self._uids: dict[str, str] = {}
         self._lists = asyncio.Semaphore(_LISTS_MAX)
 
-    async def read(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None, accept: str = JSON) -> _T:
+    async def read[T](self, path: str, kind: type[T], query: Mapping[str, str] | None = None, accept: str = JSON) -> T:
         """Return an object."""
         return decoded(await self.transport.call("GET", path, query or {}, None, accept), kind)
 
-    async def find(self, path: str, kind: type[_T], query: Mapping[str, str] | None = None) -> _T | None:
+    async def find[T](self, path: str, kind: type[T], query: Mapping[str, str] | None = None) -> T | None:
         """Return an object, or None if there is none."""
         try:
             return await self.read(path, kind, query)
@@ -121,7 +120,7 @@ class Kubernetes:
         return {decoded(each, Object).metadata.uid async for page in pages for each in page.items or ()}
 
 
-def decoded(data: bytes | msgspec.Raw, kind: type[_T]) -> _T:
+def decoded[T](data: bytes | msgspec.Raw, kind: type[T]) -> T:
     """Decode an answer; KubernetesError if it has another shape."""
     try:
         return msgspec.json.decode(data, type=kind)

@@ -70,11 +70,11 @@ def read_published(stored: Bundle) -> Published | None:
     """Return the content of a bundle; None if no signer has written it."""
     try:
         memory = msgspec.json.decode(stored.metadata.annotations[ANNOTATION], type=Memory)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     try:
         roots = tuple(each.public_bytes(Encoding.DER) for each in read_all(stored.spec.trust_bundle))
-    except (ValueError, CaserverError):
+    except ValueError, CaserverError:
         roots = ()
     return Published(memory, TrustBundle(memory.trust.trust_domain, roots))
 

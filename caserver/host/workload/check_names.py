@@ -90,7 +90,7 @@ def shown_instead(handshake: Handshake, leaf: Leaf) -> tuple[str, bool]:
     try:
         uri, *_ = uri_sans(shown)
         return uri[:_SHOWN_MAX], parse_service_uri(uri).service != leaf.service
-    except (ValueError, InvalidCSR, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, InvalidCSR, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         subject = ""
         with suppress(ValueError, TypeError):  # a malformed name
             subject = shown.subject.rfc4514_string()[:_SHOWN_MAX]
@@ -100,7 +100,7 @@ def shown_instead(handshake: Handshake, leaf: Leaf) -> tuple[str, bool]:
 def _shows(handshake: Handshake, spiffe_id: str) -> bool:
     try:
         return bool(handshake.chain) and uri_sans(read_first(handshake.chain)) == (spiffe_id,)
-    except (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return False
 
 

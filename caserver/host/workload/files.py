@@ -73,7 +73,7 @@ def read_files(workload: Workload) -> tuple[Leaf, TrustBundle] | None:
             read_regular(version / CERT).decode("ascii"), Secret(read_regular(version / KEY).decode("ascii"))
         )
         roots = read_all(read_regular(version / ROOTS).decode("ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if leaf.service != workload.service:
         return None
@@ -278,7 +278,7 @@ def _written_roots(file: Path) -> set[bytes]:
     try:
         text = read_regular(file).decode("ascii")
         roots = () if text == NO_ROOT else read_all(text)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return set()
     return {each.public_bytes(Encoding.DER) for each in roots}
 
@@ -322,7 +322,7 @@ def _holds(version: Path, texts: Mapping[str, bytes], password: bytes | None) ->
             _check_keystore(read_regular(version / name), password)
         is_exact = len(foreign_files(version)) <= len(foreign_names(texts))
         return is_exact and all(read_regular(version / name) == text for name, text in texts.items())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -38,7 +38,7 @@ CALLS_MAX = 200  # open calls of one user at one socket, and as many connections
 REQUESTS_MAX = 128 << 10  # bytes of one call that wait to be read; each request of Envoy has 60 KiB
 _LIMITS = Limits(connections=1000, per_client=CALLS_MAX)
 
-_Answers = AsyncGenerator[Any, None]
+_Answers = AsyncGenerator[Any]
 _SDS = "/envoy.service.secret.v3.SecretDiscoveryService/"
 _METHODS: Mapping[str, Callable[[Caller, Mapping[str, str], AsyncIterator[bytes]], _Answers]] = {
     SVID_PATH: lambda caller, metadata, _: follow(caller, metadata, x509_svids),

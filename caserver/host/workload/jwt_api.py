@@ -32,7 +32,7 @@ _NOT_ITS_ID = "the caller does not have this SPIFFE ID"
 
 async def jwt_svids(
     tokens: Tokens, caller: Caller, metadata: Mapping[str, str], requests: AsyncIterator[bytes]
-) -> AsyncGenerator[Any, None]:
+) -> AsyncGenerator[Any]:
     """Yield a token for the requested identity, or for each one that the servers allow.
 
     The default identity must be among them. Otherwise another service would take its place.
@@ -86,7 +86,7 @@ def _standard(key: JWTKey) -> dict[str, str]:
 
 async def validate(
     clock: Clock, caller: Caller, metadata: Mapping[str, str], requests: AsyncIterator[bytes]
-) -> AsyncGenerator[Any, None]:
+) -> AsyncGenerator[Any]:
     """Yield SPIFFE ID and claims of a token; InvalidRequest says why it is refused."""
     check_header(metadata)
     caller.granted(needs_leaf=False)  # do not read the requests of others

@@ -191,7 +191,7 @@ def _read(answer: Answer, service: str, asked_at: Now) -> Token:
     try:
         signed = msgspec.json.decode(answer.body, type=_Signed)
         life, named = (signed.expires_at - signed.issued_at).total_seconds(), parse_service_uri(signed.service_uri)
-    except (ValueError, TypeError, InvalidRequest):
+    except ValueError, TypeError, InvalidRequest:
         raise ClientError("the server answered something else than a JWT-SVID") from None
     if named.service != service:
         raise ClientError(f"the server signed a token for {named.uri}")

@@ -128,7 +128,7 @@ class Subscription:
         return _certificate(name, _leaf(name, granted), mark)
 
 
-async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
+async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any]:
     """Answer the first request, each request for other names, and each change."""
     caller.granted(needs_leaf=False)  # do not read the requests of others
     ending = ExitStack()
@@ -167,7 +167,7 @@ async def stream_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> Asyn
             waiting.cancel()
 
 
-async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any, None]:
+async def fetch_secrets(caller: Caller, requests: AsyncIterator[bytes]) -> AsyncGenerator[Any]:
     """Answer one request."""
     granted = caller.granted(needs_leaf=False)
     request = read_discovery_request(await anext(requests, b""))

@@ -151,7 +151,7 @@ def _note_of(socket: Path) -> Path:
 def _read_note(socket: Path) -> set[Subscription]:
     try:
         return msgspec.json.decode(read_regular(_note_of(socket), own=True), type=set[Subscription])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return set()
 
 

@@ -29,9 +29,7 @@ def check_header(metadata: Mapping[str, str]) -> None:
         raise InvalidRequest(f"the metadata {name}: {value} is missing")
 
 
-async def follow(
-    caller: Caller, metadata: Mapping[str, str], answer: Callable[[Granted], Any]
-) -> AsyncGenerator[Any, None]:
+async def follow(caller: Caller, metadata: Mapping[str, str], answer: Callable[[Granted], Any]) -> AsyncGenerator[Any]:
     """Yield the answer now, and again after each change; end with PermissionDenied when the caller has lost its identity."""
     check_header(metadata)
     last = None

@@ -7,7 +7,7 @@ copy may be outdated. A refusal is recorded with the accessor ID of the token, n
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from caserver.common.environment import Clock
 from caserver.common.text.fields import Secret
@@ -35,8 +35,6 @@ UNKNOWN_ACCESSOR = "unknown"  # of a token that does not exist or cannot be chec
 UNKNOWN_TOKEN = "ACL not found"  # noqa: S105 - likewise
 SHA256_LEVEL = 3  # servers below it do not find a token that was created from its SHA-256
 _OVERFULL = 1.25  # entries for each token; then a table has many of tokens that have ended
-
-T = TypeVar("T")
 
 
 class _Merged(NamedTuple):
@@ -229,7 +227,7 @@ class Gate:
         return merged.rules
 
 
-def _remember(known: dict[str, T], key: str, value: T, acl: ACLState) -> None:
+def _remember[T](known: dict[str, T], key: str, value: T, acl: ACLState) -> None:
     if len(known) > _OVERFULL * len(acl.tokens):
         known.clear()
     known[key] = value

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cached_property, lru_cache, partial
 from hashlib import sha256
-from typing import TypeVar
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -50,8 +49,6 @@ from caserver.server.replication.key_change import KeyHistory
 from caserver.server.replication.log import Log, Raft
 from caserver.server.replication.selectors import links
 from caserver.server.state.stored.model import CAState
-
-Key = TypeVar("Key")
 
 BLOCKED_MAX = 8192  # blocking queries at once
 BODIES_MAX = 16  # in the cache
@@ -129,7 +126,9 @@ class SharedReplies:
         self._state = self._leadership = self._settings = object()
         self._replies: dict[object, Reply] = {}
 
-    def get(self, node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]) -> Reply:
+    def get[Key](
+        self, node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]
+    ) -> Reply:
         """Return ``build(node, state, key)``. It runs again when one of the three immutable values was replaced."""
         leadership, settings = node.log.leadership, node.settings()
         if state is not self._state or leadership is not self._leadership or settings is not self._settings:

@@ -12,7 +12,7 @@ from caserver.errors import Conflict, TrialEnded
 from caserver.server.acl.permissions import Caller
 from caserver.server.api.call import Call, NodeView
 from caserver.server.operations.post_quantum import Consent
-from caserver.server.operations.request import AnswerT, Request
+from caserver.server.operations.request import Answer, Request
 from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.level_numbers import MLDSA_LEVEL
 
@@ -30,7 +30,9 @@ def consent_of(node: NodeView, call: Call) -> Consent | UnsetType:
     return consent
 
 
-async def while_awaited(node: NodeView, call: Call, caller: Caller, request: Request[AnswerT]) -> AnswerT:
+async def while_awaited[AnswerT: Answer](
+    node: NodeView, call: Call, caller: Caller, request: Request[AnswerT]
+) -> AnswerT:
     """Execute a request that may need a trial.
 
     The leader cannot see that a client has gone. So this server asks again after the trial, unless the operator has

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from caserver.common.awaiting import within
 from caserver.errors import NotInitialized, Unavailable
 from caserver.server.acl.permissions import Caller
-from caserver.server.api.call import Call, Key, NodeView, Reply
+from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.options import Options
 from caserver.server.api.route import Handler
 from caserver.server.api.signs import PAUSE_MIN, Waiter
@@ -209,7 +209,7 @@ def metadata(node: NodeView, index: int, *, stale: bool = True) -> dict[str, str
     }
 
 
-def shared(node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]) -> Reply:
+def shared[Key](node: NodeView, state: CAState, key: Key, build: Callable[[NodeView, CAState, Key], Reply]) -> Reply:
     """Return a shared reply that has ``metadata``. While the log hangs, that depends on the time, so it is not shared."""
     return build(node, state, key) if _frozen_for(node) else node.replies.get(node, state, key, build)
 

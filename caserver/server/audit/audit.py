@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 from caserver.common.environment import Clock
 from caserver.common.text.times import format_time
@@ -39,7 +39,6 @@ DELIVERIES_MAX = 100_000  # pairs of certificate and caller that are written onl
 TRANSFER_CHECK = 5.0  # seconds between two checks whether another server should lead
 
 Execute = Callable[[Caller, Request[Any]], Awaitable[Answer]]
-Selected = TypeVar("Selected")
 
 _time_text = lru_cache(64)(format_time)  # leaves of one batch expire together
 _caller: ContextVar[tuple[str, Mapping[str, str]]] = ContextVar("caller", default=("", {}))  # request ID and fields
@@ -205,7 +204,7 @@ class _RecordedLog:
         """As ``Log.barrier``."""
         await self._log.barrier(deadline=deadline)
 
-    async def changed(self, select: Callable[[CAState, Leadership], Selected], seen: Selected) -> Selected:
+    async def changed[Selected](self, select: Callable[[CAState, Leadership], Selected], seen: Selected) -> Selected:
         """As ``Log.changed``."""
         return await self._log.changed(select, seen)
 

@@ -112,5 +112,5 @@ class DeviceSharing:
     async def _use(self, name: str, seconds: float) -> DeviceUse | None:
         try:
             return await within(self._clock, seconds, self._ask(name, ReadDeviceUse()))
-        except (CaserverError, TimeoutError):
+        except CaserverError, TimeoutError:
             return None

@@ -154,7 +154,7 @@ def _unpacked(body: bytes, encoding: str, limit: int) -> bytes:
     try:
         with gzip.GzipFile(fileobj=BytesIO(body)) as file:
             return _within_limit(file.read(limit + 1), limit)
-    except (OSError, EOFError, zlib.error):
+    except OSError, EOFError, zlib.error:
         raise ValueError("the answer is damaged gzip; store the file again, or serve it uncompressed") from None
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from caserver.common.awaiting import first, shielded, within
 from caserver.common.environment import Clock
@@ -16,8 +16,6 @@ from caserver.server.state.stored.model import CAState
 
 PROVIDER_TIMEOUT = 45.0  # seconds for all provider calls of one task
 _BESIDE_KEY = 5.0  # seconds for the calls that follow a new key
-
-T = TypeVar("T")
 
 
 class ExclusiveTasks:
@@ -37,18 +35,18 @@ class ExclusiveTasks:
         """Whether a task is running or waiting."""
         return bool(self._tasks)
 
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]], *, provider_timeout: float | None = None) -> T:
+    async def run[T](self, work: Callable[[], Coroutine[Any, Any, T]], *, provider_timeout: float | None = None) -> T:
         """Wait for earlier tasks and a barrier, then call ``work``. It runs to its end even if the caller is cancelled."""
         return await self.in_turn(partial(self._after_barrier, work, provider_timeout or self._timeout))
 
-    async def in_turn(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def in_turn[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Like ``run``, for ``writes``, whose work begins with the barrier."""
         task = asyncio.get_running_loop().create_task(self._run(work))
         self._tasks.add(task)
         task.add_done_callback(self._ended)
         return await shielded(task)
 
-    async def at_provider(self, call: Awaitable[T]) -> T:
+    async def at_provider[T](self, call: Awaitable[T]) -> T:
         """Await a provider call of the running task.
 
         ProviderUnavailable after the timeout; CommitFailed once this server stops leading, because the next leader may
@@ -67,12 +65,12 @@ class ExclusiveTasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    async def _run(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def _run[T](self, work: Callable[[], Awaitable[T]]) -> T:
         async with self._lock:
             self._deadline = self._clock.monotonic() + self._timeout
             return await work()
 
-    async def _after_barrier(self, work: Callable[[], Awaitable[T]], provider_timeout: float) -> T:
+    async def _after_barrier[T](self, work: Callable[[], Awaitable[T]], provider_timeout: float) -> T:
         await self._log.barrier()
         self._deadline = self._clock.monotonic() + provider_timeout
         return await work()
@@ -82,7 +80,7 @@ class ExclusiveTasks:
         if not task.cancelled():
             task.exception()  # marks it as seen if the caller is gone
 
-    async def _leading(self, call: Awaitable[T]) -> T:
+    async def _leading[T](self, call: Awaitable[T]) -> T:
         term = _term_led(self._log.state, self._log.leadership)
         answer = asyncio.ensure_future(call)
         if term is None:

@@ -243,6 +243,6 @@ class KeyReach:
             return None
         try:
             answer: KeyChecked = await within(self._clock, seconds, self._ask(name, check))
-        except (CaserverError, TimeoutError):
+        except CaserverError, TimeoutError:
             return None
         return answer

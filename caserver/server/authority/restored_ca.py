@@ -107,7 +107,7 @@ class RestoredCA:
             return RestoreReport()
         try:
             rows = [(each.key, change_text(each.former, each.wanted)) for each in self._changes(present, restored)]
-        except (Corrupt, CaserverError):
+        except Corrupt, CaserverError:
             rows = [("(unknown)", "this server cannot open the settings to compare them")]
         warnings = name_warnings(after, present.stored.effective, restored.stored.effective, now)
         return RestoreReport(tuple(Difference("setting", *row, "changes") for row in rows), tuple(warnings))

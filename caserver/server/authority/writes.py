@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -38,7 +38,6 @@ from caserver.server.state.stored.results import Result
 
 ROUNDS = 3  # decisions on one request while other writes change the same thing
 
-T = TypeVar("T")
 Turn = ExclusiveTasks | asyncio.Lock
 # ``Attempt.submit``, or ``replication.log.submit`` if there is no caller.
 Submit = Callable[[Command], Awaitable[Result]]
@@ -58,7 +57,7 @@ class Write:
         self._gate = gate
         self._clock = clock
 
-    async def once(
+    async def once[T](
         self,
         decide: Callable[[Attempt], Awaitable[T]],
         *,
@@ -72,7 +71,7 @@ class Write:
         """
         return await _in_turn(turn, partial(self._run, decide, repeated, prepare))
 
-    async def each_time(
+    async def each_time[T](
         self,
         decide: Callable[[Attempt], Awaitable[T]],
         *,
@@ -95,7 +94,7 @@ class Write:
         """Raise and record PermissionDenied if the caller has lost the permission of the operation."""
         admit(self._gate, self.caller, self._request.operation.permission, operation=type(self._request).__name__)
 
-    async def _run(
+    async def _run[T](
         self,
         decide: Callable[[Attempt], Awaitable[T]],
         repeated: Callable[[CAState, RequestRecord], T] | None,
@@ -164,7 +163,7 @@ WriteHandler = Callable[[Write, Any], Awaitable[Answer]]
 WriteHandlers = Mapping[type[Request[Any]], WriteHandler]
 
 
-async def _in_turn(turn: Turn | None, work: Callable[[], Awaitable[T]]) -> T:
+async def _in_turn[T](turn: Turn | None, work: Callable[[], Awaitable[T]]) -> T:
     if turn is None:
         return await work()
     if isinstance(turn, ExclusiveTasks):

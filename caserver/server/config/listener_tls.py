@@ -134,5 +134,5 @@ def _first_public_key(pem: str) -> bytes | None:
     """Return the key of the first certificate as DER; None if a certificate is not readable or there is none."""
     try:
         return public_key_der(read_all(pem)[0].public_key())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return None

@@ -11,7 +11,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 
@@ -34,8 +33,6 @@ from caserver.server.operations.former_health import as_pairs
 from caserver.server.replication.log import Log
 from caserver.server.state.stored.level_numbers import INHERITANCE_LEVEL
 from caserver.server.state.views.decisions import access_sum, decisions
-
-T = TypeVar("T")
 
 CHECK = 0.5  # seconds between two checks whether a backup is due
 # Seconds between two looks for the last file. Each loss doubles the pause, because a program may move all files away.
@@ -222,11 +219,11 @@ class BackupSchedule:
     def _elsewhere(self) -> Remedy:
         return outside(f"set snapshot.dir of {self._log.leadership.node} to another directory, and reload that server")
 
-    async def _on_disk(self, directory: Path, function: Callable[..., T], *args: object) -> T:
+    async def _on_disk[T](self, directory: Path, function: Callable[..., T], *args: object) -> T:
         repair = outside(f"repair the disk of {directory}").on(self._log.leadership.node).otherwise(self._elsewhere())
         return await self._watched(self._disk.run(function, *args), f"the disk of {directory}, which may hang", repair)
 
-    async def _watched(self, step: Awaitable[T], awaited: str, remedy: Remedy) -> T:
+    async def _watched[T](self, step: Awaitable[T], awaited: str, remedy: Remedy) -> T:
         """Await a step, and report if it takes too long. It goes on, because a retry would only block another thread."""
         result: T = (await first(step, self._report_wait(awaited, remedy))).result()
         return result

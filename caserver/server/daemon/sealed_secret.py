@@ -13,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import TypeVar
 
 import structlog
 from msgspec.structs import replace
@@ -42,7 +41,6 @@ _TRIAL_PAUSE = 2.0  # seconds for which callers get the result of the former one
 _KILLED_WITHIN = 2.0  # seconds
 _ORIGINAL, _COPY = Path("/etc/caserver/cluster_secret"), Path("/run/caserver-secret/cluster_secret")
 
-_T = TypeVar("_T")
 _log = structlog.get_logger("caserver.agent")
 
 
@@ -270,7 +268,7 @@ class SealedSecret:
             self._stamps = stamps
         self._untried = f"{original} has changed" * (stamps != self._stamps)
 
-    async def _run(self, commands: Callable[[Callable[[], bool]], _T]) -> _T:
+    async def _run[T](self, commands: Callable[[Callable[[], bool]], T]) -> T:
         cancelled = asyncio.Event()
         run = asyncio.ensure_future(self._threads.run(commands, cancelled.is_set))
         try:

@@ -83,7 +83,7 @@ def read_history(data_dir: Path) -> KeyHistory:
     """Return the stored history; an empty one if the secret never changed, or the file is unusable."""
     try:
         return msgspec.json.decode((data_dir / HISTORY_FILE).read_bytes(), type=KeyHistory)
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return KeyHistory()
 
 

@@ -8,13 +8,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable
 from operator import attrgetter
-from typing import TypeVar
 
 from caserver.server.holders.identity import read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
-
-T = TypeVar("T")
 
 
 def evicted(receipts: Iterable[Receipt], kept: int, pods: Iterable[Receipt] = ()) -> tuple[list[Receipt], int]:
@@ -47,7 +44,7 @@ def _caller(receipt: Receipt) -> str:
     return f"pods {receipt.service}" if isinstance(receipt, PodReceipt) else read_holder(receipt.holder).unnamed.text
 
 
-def above_share(groups: Collection[list[T]], places: int) -> list[T]:
+def above_share[T](groups: Collection[list[T]], places: int) -> list[T]:
     """Return the entries that get no place if the groups share them equally. Each group has its newest first."""
     found = list[T]()
     for done, group in enumerate(sorted(groups, key=len)):

@@ -90,7 +90,7 @@ class Backup(Struct, frozen=True):
         """Whether the file still exists with its size; OSError if the disk does not tell."""
         try:
             return self.path.stat().st_size == self.size
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
 
     def is_ahead_of(self, state: CAState) -> bool:

@@ -104,7 +104,7 @@ class Conditions:
         asking = self._leader().ask(server, Caller(source=self._log.leadership.node), request)
         try:
             answer = await within(self._clock, request.operation.timeout if request.tries else PEER_TIMEOUT, asking)
-        except (CaserverError, TimeoutError):
+        except CaserverError, TimeoutError:
             return None
         return answer.complete or answer.condition.read()
 

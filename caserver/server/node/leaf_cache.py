@@ -198,7 +198,7 @@ class LeafCache:
         while True:
             try:
                 return await read()
-            except (PermissionDenied, RateLimited):
+            except PermissionDenied, RateLimited:
                 if entry.asked_for.token == caller.token:
                     raise
                 entry.caller = caller  # the leader refused another token, whose request this reader had joined

@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from math import inf
 from operator import itemgetter
 from sys import intern
-from typing import TypeVar
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -46,8 +45,6 @@ _SERVICES_MAX = 5000  # in the lists of a message
 _PAUSE = 0.5  # seconds between two exchanges in the background; a crash can lose the receipts of this time
 _EXCHANGE = ExchangeReceipts.operation
 
-T = TypeVar("T")
-
 
 @dataclass(slots=True)
 class _Peer:
@@ -62,7 +59,7 @@ class _Peer:
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     due: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def without_echoes(self, numbered: Iterable[tuple[int, T]]) -> list[tuple[int, T]]:
+    def without_echoes[T](self, numbered: Iterable[tuple[int, T]]) -> list[tuple[int, T]]:
         """Return the records that did not come from this peer."""
         return [record for record in numbered if record[0] not in self.echoes]
 

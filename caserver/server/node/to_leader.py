@@ -42,7 +42,7 @@ from caserver.server.internode.releases import Release, both_releases
 from caserver.server.node.frames import decode_answer, decode_request, encode_request
 from caserver.server.operations.ca import DROP_AFTER, ChangeConfiguration
 from caserver.server.operations.cluster import ReadIndex
-from caserver.server.operations.request import Answer, AnswerT, Request
+from caserver.server.operations.request import Answer, Request
 from caserver.server.operations.table import require_level_of
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.log import Log
@@ -138,7 +138,7 @@ class LeaderClient:
             last.reason if (last.peer, last.release) == (leadership.leader, leadership.releases.get(last.peer)) else ""
         )
 
-    async def execute(self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
+    async def execute[AnswerT: Answer](self, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         """Execute ``request`` on the leader. Raises the leader's error, or NoLeader if there is no leader in time."""
         if isinstance(request, ReadIndex):
             answer = await self._join_round(request)
@@ -150,7 +150,7 @@ class LeaderClient:
             answer = await self._attempt_until(caller, request, until)
         return _checked(request, answer)
 
-    async def ask(self, server: str, caller: Caller, request: Request[AnswerT]) -> AnswerT:
+    async def ask[AnswerT: Answer](self, server: str, caller: Caller, request: Request[AnswerT]) -> AnswerT:
         """Execute a request on another server; Unavailable if it does not answer in time."""
         timeout = request.operation.timeout
         frame = self._encode(server, caller, request)
@@ -323,7 +323,7 @@ class LeaderClient:
         await wait_at_most(self._clock, left, self._log.changed(route, route(self._log.state, leadership)))
 
 
-def _checked(request: Request[AnswerT], answer: Answer) -> AnswerT:
+def _checked[AnswerT: Answer](request: Request[AnswerT], answer: Answer) -> AnswerT:
     """Return the answer if it has the type that belongs to the request."""
     expected: type[AnswerT] = request.operation.answer
     if not isinstance(answer, expected):

@@ -171,7 +171,7 @@ class Tar:
 def _header(block: bytes) -> tarfile.TarInfo | None:
     try:
         entry = tarfile.TarInfo.frombuf(block, "utf-8", "replace")
-    except (tarfile.HeaderError, ValueError):
+    except tarfile.HeaderError, ValueError:
         return None
     return entry if entry.size >= 0 else None
 

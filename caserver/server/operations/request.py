@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum, auto
-from typing import Any, ClassVar, Generic, TypeVar, get_args
+from typing import Any, ClassVar, get_args
 
 import msgspec
 from msgspec import UNSET, UnsetType
@@ -24,9 +24,6 @@ CHANGE_TIMEOUT = 120.0  # covers an RSA-4096 key and a slow provider
 
 class Answer(msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
     """Base of all answers."""
-
-
-AnswerT = TypeVar("AnswerT", bound=Answer)
 
 
 class Signs(Enum):
@@ -53,7 +50,7 @@ class Writes(Enum):
     IDEMPOTENT = auto()  # the released commands record no request ID; a repetition finds that nothing is left to do
 
 
-class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
+class Operation[AnswerT: Answer](msgspec.Struct, frozen=True):
     """How the servers treat one type of request."""
 
     answer: type[AnswerT]
@@ -67,7 +64,7 @@ class Operation(msgspec.Struct, Generic[AnswerT], frozen=True):
     signs: Signs | None
 
 
-class Request(msgspec.Struct, Generic[AnswerT], frozen=True, tag=True, forbid_unknown_fields=True):
+class Request[AnswerT: Answer](msgspec.Struct, frozen=True, tag=True, forbid_unknown_fields=True):
     """Base of all requests; the type parameter is the type of the answer."""
 
     operation: ClassVar[Operation[Any]]
@@ -78,10 +75,7 @@ class Request(msgspec.Struct, Generic[AnswerT], frozen=True, tag=True, forbid_un
         return 0
 
 
-RequestT = TypeVar("RequestT", bound=Request[Any])
-
-
-def operation(
+def operation[RequestT: Request[Any]](
     permission: Permission | None,
     timeout: float,
     *,

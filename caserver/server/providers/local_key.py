@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -11,8 +10,6 @@ from caserver.common.environment import Workers
 from caserver.server.keys.private_keys import SignOnlyKey
 
 _FAST_BITS = 256  # EC keys up to this size sign in microseconds on the event loop; other keys use a worker
-
-T = TypeVar("T")
 
 
 class LocalKey:
@@ -24,6 +21,6 @@ class LocalKey:
         self._workers = workers
         self._is_fast = isinstance(key, ec.EllipticCurvePrivateKey) and key.key_size <= _FAST_BITS
 
-    async def use(self, function: Callable[[], T]) -> T:
+    async def use[T](self, function: Callable[[], T]) -> T:
         """Run ``function`` here, or in a worker if the key is slow."""
         return function() if self._is_fast else await self._workers.run(function)

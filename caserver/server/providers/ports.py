@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec import Struct, field
 
@@ -26,8 +26,6 @@ from caserver.server.state.views.lineage import Lineage
 Backend = Mapping[str, str]  # paths and IDs by which a provider finds its keys again; replicated, so never a secret
 
 TRIAL_INTERVAL = 240.0  # seconds; with 30 s of failed trials, an idle cluster has a fault within five minutes
-
-T = TypeVar("T")
 
 
 class Inspection(Struct, frozen=True):
@@ -174,7 +172,7 @@ class OpenKey(Protocol):
     def key(self) -> PrivateKey:
         """The key for the functions of ``pki``. It signs only within ``use``."""
 
-    async def use(self, function: Callable[[], T]) -> T:
+    async def use[T](self, function: Callable[[], T]) -> T:
         """Return the result of a pure function that signs with ``key``; it may be called twice."""
 
 

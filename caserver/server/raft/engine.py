@@ -391,7 +391,7 @@ class Engine:
         started = self._clock.monotonic()
         try:
             result: object = self._machine.apply(command)
-        except (Corrupt, MemoryError, RecursionError, OSError):
+        except Corrupt, MemoryError, RecursionError, OSError:
             raise
         except Exception as exc:
             # A defect. If this server went on, its state would differ from that of servers without the exception.

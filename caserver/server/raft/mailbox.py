@@ -10,9 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Mailbox:
@@ -58,7 +56,7 @@ class Answers(Mailbox):
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def expect(self, seconds: float, otherwise: Callable[[str | None], T]) -> asyncio.Future[T]:
+    def expect[T](self, seconds: float, otherwise: Callable[[str | None], T]) -> asyncio.Future[T]:
         """Return a future; without an answer in time it becomes ``otherwise(None)``, or ``otherwise(reason)`` at the end."""
         future: asyncio.Future[T] = self._loop.create_future()
         at = self._loop.time() + seconds
@@ -91,7 +89,7 @@ class Answers(Mailbox):
             self._arm(min(at for at, _ in self._waiting.values()))
 
 
-def settle(future: asyncio.Future[T], value: T) -> None:
+def settle[T](future: asyncio.Future[T], value: T) -> None:
     """Resolve a future unless it is done."""
     if not future.done():
         future.set_result(value)

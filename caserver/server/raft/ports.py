@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Annotated, Generic, Protocol, TypeVar
+from typing import Annotated, Protocol
 
 import msgspec
 
@@ -17,28 +17,23 @@ from caserver.health.faults import Fault
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 
-State = TypeVar("State")
-Command_contra = TypeVar("Command_contra", contravariant=True)
-State_co = TypeVar("State_co", covariant=True)
-Result_co = TypeVar("Result_co", covariant=True)
-
 CLOCK_SKEW_MAX = 30.0  # seconds by which right wall clocks may differ
 FROZEN_AFTER = 3.0  # seconds without news from the Raft thread, after which its leader does not count as known
 
 KeyIds = Annotated[tuple[Annotated[str, msgspec.Meta(max_length=256)], ...], msgspec.Meta(max_length=32)]
 
 
-class StateMachine(Protocol[Command_contra, State_co, Result_co]):
+class StateMachine[Command, State, Result](Protocol):
     """Deterministic and total. The Raft thread calls the methods; any thread may read ``state``."""
 
     @property
-    def state(self) -> State_co:
+    def state(self) -> State:
         """The state after the last applied command, an immutable value."""
 
-    def encode(self, command: Command_contra) -> bytes:
+    def encode(self, command: Command) -> bytes:
         """Versioned bytes of a command."""
 
-    def apply(self, command: bytes) -> Result_co:
+    def apply(self, command: bytes) -> Result:
         """Apply one committed command and return its result; Corrupt if the bytes cannot be read."""
 
     def dump(self) -> Iterator[bytes]:
@@ -48,10 +43,10 @@ class StateMachine(Protocol[Command_contra, State_co, Result_co]):
         """Replace the state; Corrupt if the bytes cannot be read."""
 
 
-class Committed(msgspec.Struct, Generic[Result_co], frozen=True):
+class Committed[Result](msgspec.Struct, frozen=True):
     """The command is committed and applied here; ``result`` may be a refusal by the state machine."""
 
-    result: Result_co
+    result: Result
 
 
 class NotCommitted(msgspec.Struct, frozen=True):
@@ -66,7 +61,7 @@ class OutcomeUnknown(msgspec.Struct, frozen=True):
     reason: str
 
 
-Outcome = Committed[Result_co] | NotCommitted | OutcomeUnknown
+type Outcome[Result] = Committed[Result] | NotCommitted | OutcomeUnknown
 
 
 class AddServer(msgspec.Struct, frozen=True):
@@ -109,7 +104,7 @@ class ChangeAnswer(msgspec.Struct, frozen=True):
 ChangeOutcome = ChangeAnswer | NotCommitted | OutcomeUnknown
 
 
-class Seals(msgspec.Struct, Generic[State], frozen=True):
+class Seals[State](msgspec.Struct, frozen=True):
     """Find the IDs (hex) of the keys that sealed the secrets in a command or a state. By default there are no secrets."""
 
     of_command: Callable[[bytes], frozenset[str]] = lambda _: frozenset()

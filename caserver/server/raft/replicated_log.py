@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import structlog
 from msgspec.structs import replace
@@ -32,11 +32,6 @@ from caserver.server.raft.ports import (
     StateMachine,
 )
 from caserver.server.raft.status import RaftStatus
-
-Command = TypeVar("Command")
-State = TypeVar("State")
-Result = TypeVar("Result")
-Selected = TypeVar("Selected")
 
 _log = structlog.get_logger("caserver.raft.replicated_log")
 _OBSTACLE_AFTER, _OBSTACLE_EVERY = 5.0, 30.0  # seconds until a new cluster that does not form is logged
@@ -61,7 +56,7 @@ class _Callers:
     waiting: dict[asyncio.Future[Any], Any] = field(default_factory=dict)  # with the value that each has seen
 
 
-class Watchers(Generic[State]):
+class Watchers[State]:
     """Callers on one loop that wait for a change.
 
     A change of the state that leaves a selected value as it is costs the same for one caller and for thousands.
@@ -71,7 +66,7 @@ class Watchers(Generic[State]):
         self._read = read
         self._callers: dict[Callable[[State, Leadership], Any], _Callers] = {}
 
-    async def changed(self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
+    async def changed[Selected](self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
         """Wait until ``select(state, leadership) != seen`` and return the new value."""
         future: asyncio.Future[Selected] = asyncio.get_running_loop().create_future()
         callers = self._callers.setdefault(select, _Callers(seen))
@@ -111,7 +106,7 @@ class Watchers(Generic[State]):
             callers.seen = value  # of those that still wait
 
 
-class ReplicatedLog(Generic[Command, State, Result]):
+class ReplicatedLog[Command, State, Result]:
     """The log on its own loop, where it is made, started and used. Any thread may read ``state`` and ``leadership``."""
 
     def __init__(
@@ -161,7 +156,7 @@ class ReplicatedLog(Generic[Command, State, Result]):
         """The state after the last applied command."""
         return self._machine.state
 
-    async def changed(self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
+    async def changed[Selected](self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
         """Wait until ``select(state, leadership) != seen``; ``select`` is pure and module-level."""
         return await self._watchers.changed(select, seen)
 

@@ -7,7 +7,7 @@ log once the state is sealed with the current key.
 
 from __future__ import annotations
 
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from caserver.errors import Corrupt
 from caserver.server.keys.key_ids import KeyIDs
@@ -16,11 +16,10 @@ from caserver.server.raft.entries import COMMAND, Entry
 from caserver.server.raft.ports import KeyReport, Seals, StateMachine
 from caserver.server.raft.storage.journal import Journal
 
-State = TypeVar("State")
 UPDATE_SECONDS = 1.0  # between two calls of ``update``
 
 
-class StoredKeys(Generic[State]):
+class StoredKeys[State]:
     """The keys in use on the disk of one server; lives on the Raft thread."""
 
     def __init__(

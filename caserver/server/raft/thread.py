@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import structlog
 from msgspec import Struct, field
@@ -51,11 +51,6 @@ from caserver.server.raft.storage.journal import Journal
 from caserver.server.raft.stored_keys import UPDATE_SECONDS, StoredKeys
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 
-Command = TypeVar("Command")
-State = TypeVar("State")
-Result = TypeVar("Result")
-Selected = TypeVar("Selected")
-T = TypeVar("T")
 _Disk = PosixDisk | MemoryDisk
 
 _STOPPED = "this Raft server has stopped"
@@ -94,7 +89,7 @@ class _NoNetwork:
         """Nothing to close."""
 
 
-class RaftThread(Generic[Command, State, Result]):
+class RaftThread[Command, State, Result]:
     """The replicated log for the main loop. All methods belong to the loop that called ``start``."""
 
     def __init__(
@@ -199,7 +194,7 @@ class RaftThread(Generic[Command, State, Result]):
         """The leader as this server knows it."""
         return self._idle if self._log is None else self._log.leadership
 
-    async def changed(self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
+    async def changed[Selected](self, select: Callable[[State, Leadership], Selected], seen: Selected) -> Selected:
         """Wait until ``select(state, leadership) != seen``, return the new value; ``select`` is module-level and pure."""
         return await self._watchers.changed(select, seen)
 
@@ -286,7 +281,7 @@ class RaftThread(Generic[Command, State, Result]):
     def _is_over(self) -> bool:
         return self._closing or self._ended is None or self._ended.done()
 
-    async def _on_raft_loop(self, work: Coroutine[Any, Any, T], deadline: float) -> T:
+    async def _on_raft_loop[T](self, work: Coroutine[Any, Any, T], deadline: float) -> T:
         """Run ``work`` on the Raft loop; TimeoutError if it takes longer than ``deadline`` and the grace time."""
         if self._loop is None:
             raise RuntimeError("the Raft thread is not started")

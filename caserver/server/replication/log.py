@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from msgspec.json import encode
 
@@ -23,9 +23,6 @@ from caserver.server.replication.levels import require_level
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Refused, Result
-
-Selected = TypeVar("Selected")
-Item = TypeVar("Item")
 
 _PART_BYTES = 128 << 10  # half of the largest command
 
@@ -47,7 +44,7 @@ class Log(Protocol):
     async def barrier(self, *, deadline: float = 5.0) -> None:
         """Return once ``state`` holds everything committed before the call; NotLeader if leadership cannot be proven."""
 
-    async def changed(self, select: Callable[[CAState, Leadership], Selected], seen: Selected) -> Selected:
+    async def changed[Selected](self, select: Callable[[CAState, Leadership], Selected], seen: Selected) -> Selected:
         """Wait until ``select(state, leadership) != seen`` and return the new value. ``select`` is pure and module-level."""
 
 
@@ -108,7 +105,7 @@ async def commit_once(log: Log, command: Command) -> int:
     return result.record.index
 
 
-def in_parts(items: Iterable[Item]) -> list[tuple[Item, ...]]:
+def in_parts[Item](items: Iterable[Item]) -> list[tuple[Item, ...]]:
     """Split small items into parts that each fit into a command."""
     parts = defaultdict[int, list[Item]](list)
     size = 0

@@ -11,11 +11,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from scripts.trials.kube.machine import HERE, NAMESPACES, ROOT, Cgroups, Downloads, Unsuitable, wheels
 
-T = TypeVar("T")
 INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 _ENVIRONMENT = (
     "HOME=/root",
@@ -35,7 +33,7 @@ def require(holds: object, fault: str) -> None:
         raise Failed(fault)
 
 
-def wait(goal: str, reached: Callable[[], T], seconds: float = 120) -> T:
+def wait[T](goal: str, reached: Callable[[], T], seconds: float = 120) -> T:
     """Return the first true result of ``reached``; Failed after the timeout. It may raise Failed until then."""
     deadline = time.monotonic() + seconds
     while True:

@@ -82,7 +82,7 @@ def _compare_with_json(text: str) -> None:
 
     try:
         value = json.loads(text, object_pairs_hook=table, parse_constant=int)  # int refuses NaN
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     if _JSON_ONLY.search(text):
         return

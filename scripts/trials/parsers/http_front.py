@@ -138,7 +138,7 @@ def _split(stream: bytes) -> tuple[list[_Reading], bool]:
             reading.body = body
             if request.is_last:
                 return readings, False
-    except (InvalidHTTP, InvalidRequest):
+    except InvalidHTTP, InvalidRequest:
         return readings, False
     return readings, True
 

@@ -113,7 +113,6 @@ async def test_an_invalid_answer_does_not_end_the_renewal(tmp_path: Path, api: W
     await asyncio.to_thread(wait_for, "a problem", lambda: "Error parsing message" in api.problem("web") or None)
     broken.close()
     await broken.wait_closed()
-    (tmp_path / "workload.sock").unlink(missing_ok=True)  # asyncio removes it from Python 3.13 on
     server = await serving(tmp_path, Host("web"), "web")
 
     assert (await newer(api)).leaves

@@ -54,7 +54,7 @@ def cluster_id_of_put(body: str) -> str:
     try:
         config = json.loads(body)["Config"]
         return cluster_id_of_root(config.get("RootCert") or config["root_cert"]) or CLUSTER_ID
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         return CLUSTER_ID
 
 

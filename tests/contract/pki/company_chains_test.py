@@ -87,7 +87,7 @@ async def test_install_chain_and_its_dry_run_warn_exactly_if_java_rejects_the_le
                 chain = "".join(chains.draw(csr.public_key()))
                 try:
                     plans = [await node.change(InstallChain(chain, dry_run=each)) for each in (True, False)]
-                except (InvalidConfig, ProviderRefused):
+                except InvalidConfig, ProviderRefused:
                     continue
                 planned, done = ([each for each in plan.warnings if "Java" in each] for plan in plans)
                 assert planned == done

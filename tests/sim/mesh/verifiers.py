@@ -53,7 +53,7 @@ def from_pem(text: str) -> Certificates:
 def _has_signed(issuer: Certificate, subject: Certificate) -> bool:
     try:
         subject.parsed.verify_directly_issued_by(issuer.parsed)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     return issuer.may_sign
 

@@ -44,7 +44,7 @@ async def endpoint(context, text):
             head = f"302 Found\r\nLocation: {target}" if target else "200 OK"
             head = "no status" if path.startswith("/broken") else head
             writer.write(f"HTTP/1.1 {head}\r\nContent-Length: {len(text)}\r\nConnection: close\r\n\r\n{text}".encode())
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass  # the client has refused the certificate
         finally:
             writer.close()

@@ -45,7 +45,7 @@ class Forgery:
         """OSError if the server is down or silent: that is no refusal."""
         try:
             converse(port, tls=self.tls)
-        except (ConnectionRefusedError, TimeoutError):
+        except ConnectionRefusedError, TimeoutError:
             raise
         except OSError:
             return False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import TypeVar
 
 from hypothesis import strategies as st
 from msgspec import UNSET
@@ -79,7 +78,6 @@ from caserver.server.state.stored.revocation_commands import (
 from caserver.server.state.stored.sealed import Sealed
 from tests.testkit.builders import acl_states, partner_states
 
-T = TypeVar("T")
 NOW = 1_800_000_000  # an instant on the hour
 CLUSTER_ID = "4a2b8c1e-7c65-4a39-a1b2-0123456789ab"
 DAY = 24 * HOUR
@@ -219,7 +217,7 @@ new_roots = st.builds(
 )
 
 
-def tuples(of: st.SearchStrategy[T], most: int = 3) -> st.SearchStrategy[tuple[T, ...]]:
+def tuples[T](of: st.SearchStrategy[T], most: int = 3) -> st.SearchStrategy[tuple[T, ...]]:
     return st.lists(of, max_size=most).map(tuple)
 
 

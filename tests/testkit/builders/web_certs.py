@@ -88,7 +88,7 @@ def _general(host: str) -> x509.GeneralName:
 def client_context(ca: Path | None, identity: Pair | None = None) -> ssl.SSLContext:
     """Create a client context that trusts ``ca`` (None: every server) and presents ``identity``."""
     context = ssl.create_default_context(cafile=ca) if ca else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.verify_flags |= ssl.VERIFY_X509_STRICT  # the default from Python 3.13 on
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
     if ca is None:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

@@ -15,7 +15,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import Any, TypeVar
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric import ec
 from msgspec.structs import replace
@@ -47,7 +47,6 @@ from caserver.server.state.stored.model import CARoot, CAState
 from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.keys import private_key
 
-T = TypeVar("T")
 _derived_key = lru_cache(maxsize=1024)(ec.derive_private_key)  # most tests have the same seed
 SETTLE_ROUNDS = 60  # loop turns after which tasks that wait for nothing else have come to rest
 
@@ -353,7 +352,7 @@ class FakeLog:
         if self.unproven or not self.leadership.is_leader:
             raise NotLeader("this node does not lead")
 
-    async def changed(self, select: Callable[[CAState, Leadership], T], seen: T) -> T:
+    async def changed[T](self, select: Callable[[CAState, Leadership], T], seen: T) -> T:
         def evaluate() -> T:
             return select(self.state, self.leadership)
 

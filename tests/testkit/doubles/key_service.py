@@ -59,5 +59,5 @@ class KeyService:
     def child_has_ended(self) -> bool | None:
         try:
             return Path(f"/proc/{self.child}/stat").read_text().rpartition(") ")[2].startswith("Z") or None
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return self.child is not None or None

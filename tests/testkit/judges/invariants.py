@@ -141,6 +141,6 @@ def _leads_to(certificate: Certificate, rest: list[Certificate], roots: list[Cer
 def _issued(issuer: Certificate, certificate: Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, ValueError, TypeError):
+    except InvalidSignature, ValueError, TypeError:
         return False
     return True

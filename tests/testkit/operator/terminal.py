@@ -24,12 +24,7 @@ class _OfThisThread(io.StringIO):
         return super().write(text) if threading.current_thread() is self._thread else self._others.write(text)
 
 
-# Python 3.11's ``print`` holds no reference to ``sys.stdout``. If a stream is freed while another thread prints, the process crashes.
-_USED_STREAMS: list[_OfThisThread] = []
-
-
 def typed(words: list[str], environ: dict[str, str]) -> Printed:
     with redirect_stdout(_OfThisThread(sys.stdout)) as printed, redirect_stderr(printed):
-        _USED_STREAMS.append(printed)
         code = main(words, environ)
     return Printed(code, printed.getvalue())

@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, ClassVar, Self, TypeVar
+from typing import IO, Any, ClassVar, Self
 
 from tests.testkit.processes.preloaded import Fork, Templates
 from tests.testkit.waiting import HANG_LIMIT
@@ -45,7 +45,6 @@ SLOW_POLL = 0.3  # for probes that cost much, such as handshakes and queries of 
 SECRET_BYTES = 32
 LOG_TAIL = 60  # lines shown of each node when something fails
 
-Value = TypeVar("Value")
 Process = subprocess.Popen[bytes] | Fork
 
 
@@ -53,7 +52,9 @@ class NotInTime(AssertionError):
     """An event did not happen in time."""
 
 
-def wait_for(event: str, probe: Callable[[], Value | None], *, within: float = HANG_LIMIT, poll: float = POLL) -> Value:
+def wait_for[Value](
+    event: str, probe: Callable[[], Value | None], *, within: float = HANG_LIMIT, poll: float = POLL
+) -> Value:
     """Call ``probe`` until it returns a value other than None, and return that value."""
     end = time.monotonic() + within
     while (value := probe()) is None:

@@ -12,7 +12,7 @@ import sys
 from importlib import import_module
 
 _ONLY_LINUX = {
-    "os": r"O_(PATH|TMPFILE|DIRECT|NOATIME)|MFD_.*|memfd_create|.*xattr|sched_[gs]etaffinity|fdatasync|waitid|pipe2|pidfd_open"
+    "os": r"O_(PATH|TMPFILE|DIRECT|NOATIME)|MFD_.*|memfd_create|.*xattr|sched_[gs]etaffinity|fdatasync|pipe2|pidfd_open"
     r"|posix_fa.*|POSIX_FADV_.*|eventfd.*|splice|copy_file_range|getrandom|[gs]etres[ug]id",
     "socket": r"TCP_(KEEPIDLE|USER_TIMEOUT|QUICKACK|CORK|INFO)|SO_(PEER|PASS)CRED|AF_NETLINK|SOCK_(CLOEXEC|NONBLOCK)",
     "select": r"epoll|EPOLL.*|POLLRDHUP",

@@ -124,7 +124,7 @@ class Server:
         """Return the status of sys/health, or None without an answer."""
         try:
             return self._exchange("GET", "sys/health", None, {}, timeout=2.0)[0]
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
     def wait(self, *statuses: int) -> None:

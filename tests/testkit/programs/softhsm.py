@@ -72,7 +72,7 @@ class Token:
         found = re.findall(r"^\s+label:\s+([^\n]*)$.*?^\s+Access:\s+([^\n]*)$", listed, re.MULTILINE | re.DOTALL)
         return sorted((label, access.split(", ")) for label, access in found)
 
-    def attach(self, cluster: Iterable[Node], *, faulty: bool = False, **settings: str) -> dict[str, "Access"]:
+    def attach(self, cluster: Iterable[Node], *, faulty: bool = False, **settings: str) -> dict[str, Access]:
         """Give each server of a cluster its way to the token before it starts; return the ways by name."""
         ways = {node.name: self.access(node.name, faulty=faulty) for node in cluster}
         for node in cluster:

@@ -126,7 +126,7 @@ def wait_serving(server: Server) -> None:
     def writes() -> bool | None:
         try:
             return all(write()[0] == http.client.NO_CONTENT for _ in NAMES) or None
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return None
 
     wait_for(f"Vault at {server.address} to serve", writes)

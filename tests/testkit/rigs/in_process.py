@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 from caserver.common.environment import Clock, SystemClock, SystemEntropy
 from caserver.common.text.fields import Secret
@@ -45,7 +45,6 @@ from tests.testkit.rigs.assembled import OFF, agent_settings, assembled
 from tests.testkit.rigs.nodes import csr_for
 from tests.testkit.waiting import HANG_LIMIT
 
-Value = TypeVar("Value")
 SECRET = bytes(range(32))
 MULTIPLIER = 4  # no needless elections, although three servers share a process
 
@@ -119,7 +118,9 @@ class Member:
         assert isinstance(leaf, IssuedLeaf), leaf
         return leaf
 
-    async def until(self, select: Callable[[CAState, Leadership], Value], wanted: Callable[[Value], bool]) -> Value:
+    async def until[Value](
+        self, select: Callable[[CAState, Leadership], Value], wanted: Callable[[Value], bool]
+    ) -> Value:
         """Wait until ``wanted`` accepts the selected value."""
 
         async def wait() -> Value:

@@ -101,7 +101,7 @@ class Signer:
             raise self.failure
         state = self._log.state
         self._log.set(replace(state, index=Index(state.index + 1)))
-        return LeavesSigned(tuple(map(self._sign, clients, request.wanted)))
+        return LeavesSigned(tuple(map(self._sign, clients, request.wanted, strict=True)))
 
     def _sign(self, caller: Caller, key: ServiceKey | ClientCSR) -> IssuedLeaf | Failure:
         assert isinstance(key, ServiceKey)

@@ -9,7 +9,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from cryptography import x509
@@ -50,7 +50,6 @@ from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem, private_key
 from tests.testkit.rigs.assembled import assembled
 
-T = TypeVar("T")
 DATACENTER = "dc1"
 CLUSTER_ID = "2a3b4c5d-1111-4222-8333-444455556666"
 TRUST_DOMAIN = f"{CLUSTER_ID}.consul"
@@ -77,7 +76,7 @@ def verify_chains(cells: Iterable[Cell], at: datetime) -> list[str]:
 class WithoutHandshakes(InlineWorkers):
     """Replaces proofs by ``verify_chains``. Other tests use real handshakes, for example ``contract/pki/proof_test.py``."""
 
-    async def run(self, function: Callable[..., T], *args: Any) -> T:
+    async def run[T](self, function: Callable[..., T], *args: Any) -> T:
         shorter: Any = verify_chains if function is prove else function
         return await super().run(shorter, *args)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.testkit.builders.forgery import Forgery
 from tests.testkit.manual import blocks
-from tests.testkit.processes.cluster import LOOPBACK, SLOW_POLL, Value, free_ports, give_back, wait_for
+from tests.testkit.processes.cluster import LOOPBACK, SLOW_POLL, free_ports, give_back, wait_for
 from tests.testkit.processes.installed import Installed, Terminal, commands_of
 from tests.testkit.programs.examples import Machine
 from tests.testkit.programs.prometheus import Prometheus, prometheus
@@ -72,7 +72,7 @@ class Site:
         roots = "".join(self.bundles())
         assert not any(each.root_pem in roots for each in self.withdrawn), "a host trusts a withdrawn root again"
 
-    def wait_for(self, event: str, probe: Callable[[], Value], *, within: float = HANG_LIMIT) -> Value:
+    def wait_for[Value](self, event: str, probe: Callable[[], Value], *, within: float = HANG_LIMIT) -> Value:
         """Wait until ``probe`` returns a true value, but fail as soon as the traffic does."""
 
         def checked() -> Value | None:

@@ -43,7 +43,7 @@ def mark_of(stored: SecretObject, signer: str) -> Mark | None:
     """Return the mark of a Secret; None unless this signer has created it."""
     try:
         mark = msgspec.json.decode(stored.metadata.annotations[ANNOTATION], type=Mark)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     title = f"{stored.metadata.namespace}/{stored.metadata.name}"
     return mark if (mark.signer, mark.secret) == (signer, title) else None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from caserver.common.environment import Clock, Workers
 from caserver.host.signer.part import Dependencies
@@ -14,7 +13,6 @@ _IN_NAMESPACE = 24  # the silent pods of one namespace must not take all threads
 _PAUSE = (
     0.015  # seconds between the beginnings of two looks; busy threads would take the interpreter from the event loop
 )
-_T = TypeVar("_T")
 
 
 class _FewWorkers:
@@ -27,7 +25,7 @@ class _FewWorkers:
         self._pause = pause
         self._beginning = asyncio.Lock()
 
-    async def run(self, function: Callable[..., _T], *args: object) -> _T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         async with self._places:
             async with self._beginning:
                 await self._clock.sleep(self._pause)

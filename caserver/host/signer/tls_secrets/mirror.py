@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from math import inf
-from typing import Generic, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -17,7 +16,6 @@ from caserver.host.signer.objects import Object
 from caserver.host.signer.part import Dependencies, Part
 
 STALE_AFTER = 12.0  # seconds without a list or watch, from which a table proves nothing
-_T = TypeVar("_T")
 
 
 class Resource(Struct, frozen=True):
@@ -28,7 +26,7 @@ class Resource(Struct, frozen=True):
     api: str = "/api/v1"
 
 
-class Mirror(ListWatch, Generic[_T]):
+class Mirror[T](ListWatch):
     """Keeps the part of each object that the signer needs."""
 
     _paging: Mapping[str, str] = {"limit": "50"}  # a tenant can give each object a megabyte
@@ -39,7 +37,7 @@ class Mirror(ListWatch, Generic[_T]):
         namespace: str,
         resource: Resource,
         *,
-        read: Callable[[msgspec.Raw], _T],
+        read: Callable[[msgspec.Raw], T],
         on_change: Callable[[str], object],
     ) -> None:
         """``on_change`` gets the name of an object."""
@@ -50,7 +48,7 @@ class Mirror(ListWatch, Generic[_T]):
         self._read = read
         self._on_change = on_change
         self._lost_at = -inf  # monotonic; when the table was last current
-        self.objects: dict[str, _T] = {}  # by name
+        self.objects: dict[str, T] = {}  # by name
         self.is_allowed = asyncio.Event()  # unless the last list was forbidden
         self.is_allowed.set()
 

@@ -251,7 +251,7 @@ async def index_of_leader(node: NodeView) -> int:
     seconds = node.settings().rpc_hold_timeout + PEER_TIMEOUT
     try:
         return (await within(node.clock, seconds, node.leader.execute(Caller(), ReadIndex()))).index
-    except (TimeoutError, NoLeader):
+    except TimeoutError, NoLeader:
         raise Unavailable(f"{node.node_name} gets no answer from the leader") from None
 
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
 from types import MappingProxyType, SimpleNamespace
-from typing import Annotated, Any, Self, TypeVar
+from typing import Annotated, Any, Self
 
 import msgspec
 from msgspec import UNSET, Meta, UnsetType
@@ -66,7 +66,6 @@ UUID = Annotated[str, Meta(extra_json_schema={"format": "uuid"})]
 Count = Annotated[int, Meta(ge=0)]
 Index = Annotated[int, Meta(ge=0, extra_json_schema={"maximum": 2**64 - 1})]
 Duration = Annotated[str, Meta(extra_json_schema={"pattern": DURATION}, examples=["30s"])]
-BodyT = TypeVar("BodyT", bound="Document")
 
 
 def go_name(field: str) -> str:
@@ -118,7 +117,7 @@ def instant(epoch: float) -> datetime:
     return datetime.fromtimestamp(epoch, UTC)
 
 
-def decode(
+def decode[BodyT: "Document"](
     body: str,
     kind: type[BodyT],
     heading: str,

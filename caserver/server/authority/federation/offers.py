@@ -184,7 +184,7 @@ def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[s
             known.authorities, nonce, signed.offer
         ):
             return msgspec.json.decode(signed.offer, type=_Offer), tuple(map(fingerprint, signers.certificates))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise ValueError("the answer is not that of a caserver") from None
     raise ValueError(
         "the answer is signed with an unknown cluster secret; if the partner has changed it, add its new string with -replace"

@@ -12,12 +12,10 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class Batcher(Generic[T]):
+class Batcher[T]:
     """Runs a task for each batch. A batch takes its items in the next turn of the event loop, so that more can join."""
 
     def __init__(

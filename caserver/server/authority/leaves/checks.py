@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 from cryptography import x509
@@ -22,7 +22,6 @@ from caserver.pki.certificates import LeafTemplate, has_mldsa_signature
 from caserver.pki.csr import proven_key
 from caserver.pki.leaf_check import LeafCheck
 
-T = TypeVar("T")
 Leaf = tuple[str, LeafTemplate]  # PEM, and what it must be
 
 JOB_MAX = 16  # checks, after which the jobs of other requests get a turn
@@ -79,7 +78,7 @@ class Checks:
             found = await self._run(leaves, check, partial(_Job, (), issuer_pem))
         return [each if isinstance(each, Exception) else None for each in found]
 
-    async def _run(
+    async def _run[T](
         self, items: Sequence[T], check: Callable[[T], bytes], job: Callable[[Sequence[T]], _Job]
     ) -> list[bytes | Exception]:
         found: list[bytes | Exception] = []
@@ -105,7 +104,7 @@ def answer(job: bytes) -> bytes:
     return _encode([None if isinstance(each, Exception) else each for each in found])
 
 
-def _attempt(check: Callable[[T], bytes], item: T) -> bytes | Exception:
+def _attempt[T](check: Callable[[T], bytes], item: T) -> bytes | Exception:
     try:
         return check(item)
     except Exception as exc:  # noqa: BLE001 - not even a bug may affect the other items

@@ -184,7 +184,7 @@ class Issuance:
             results = await self._results(checked, state)
             if self._log.state.ca_epoch == state.ca_epoch:
                 return results
-            return tuple(map(self._checked_again, checked, results, authorize))
+            return tuple(map(self._checked_again, checked, results, authorize, strict=True))
         finally:
             self._release(checked)
 

@@ -12,7 +12,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 import structlog
 from msgspec import Struct
@@ -48,7 +47,6 @@ from caserver.server.state.views.partner_views import NO_BUNDLE_FORM
 QUIET, LONGEST = 15.0, 45.0  # seconds of waiting: after the last answer, and in all; clients wait for 60
 _LOOK_EVERY, _RESULT_LASTS = 0.5, 10.0  # seconds
 
-T = TypeVar("T")
 
 _log = structlog.get_logger("caserver.authority.trials")
 
@@ -87,7 +85,7 @@ class Trials:
         self._ended: Tried | None = None
         self.handlers: Handlers = {ReadTrial: self._read, MakeTrial: self._make}
 
-    async def around(self, write: Write, change: Callable[[Tried | None], Awaitable[T]]) -> T:
+    async def around[T](self, write: Write, change: Callable[[Tried | None], Awaitable[T]]) -> T:
         """Return the result of ``change``, which passes its argument to ``result_for``; TrialEnded after a trial."""
         try:
             return await change(self._recent_result(write.caller.request_id))

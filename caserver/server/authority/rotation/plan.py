@@ -250,7 +250,7 @@ def with_granted_names(refusal: InvalidConfig, state: CAState, wanted: CAConfigu
     """Add the granted names that a refused chain excludes, too: each further refusal costs another signature."""
     try:
         chain = operator_chain(wanted.root_cert or "", None)
-    except (InvalidConfig, ValueError):
+    except InvalidConfig, ValueError:
         return refusal
     pems = dict.fromkeys((*chain.intermediates, chain.root))
     readable = [pem for pem in pems if readable_limits(load_certificate(pem)) is not None]  # others exclude all

@@ -397,7 +397,7 @@ class Revocations:
         state = self._log.state
         try:
             plan = await self._take(write.step(step, f"{write.caller.request_id} {state.index}"), step)
-        except (Unavailable, PermissionDenied):
+        except Unavailable, PermissionDenied:
             raise
         except CaserverError as exc:
             raise Conflict(f"{exc.detail}\nThe revocation is unfinished; afterwards, {_afterwards(state)}") from exc

@@ -214,7 +214,7 @@ class Rotation:
         _log.info("completing the CA change of a former leader", request_id=change.request_id)
         try:
             await self._complete(change)
-        except (CommitFailed, CommitUnknown):
+        except CommitFailed, CommitUnknown:
             raise
         except CaserverError as exc:
             _log.warning("aborted the CA change of a former leader", error=exc.detail)

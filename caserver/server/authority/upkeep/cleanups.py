@@ -246,7 +246,7 @@ class Cleanups:
             return Leftovers("", "", "", (f"key {cleanup.destroys.label}",))
         try:
             configuration = self._keys.configuration(cleanup.configuration)
-        except (CaserverError, Corrupt):
+        except CaserverError, Corrupt:
             return None  # attempts fail for the same reason, which is shown
         if (provider := self._keys.cleanup(cleanup.configuration)) is None:
             return None

@@ -266,7 +266,7 @@ class Maintenance:
     def _renewal_at(self, state: CAState) -> int | None:
         try:
             issuer = self._keys.issuer(state)
-        except (CaserverError, Corrupt):
+        except CaserverError, Corrupt:
             return None  # shown as CATrouble
         return (
             epoch_seconds(self._clock)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta, Struct, field
@@ -27,7 +27,6 @@ _TIMES = {b"RotatedOutAt", b"CreateTime", b"ExpirationTime"}
 _WITHOUT_EFFECT = {"Hash", "CreateIndex", "ModifyIndex", "ExpirationTTL", "Type", "Name"}
 
 _Instant = Annotated[int, Meta(ge=-_GO_EPOCH, lt=253_402_300_800)]  # before the year 10000
-T = TypeVar("T")
 
 
 def _go_name(name: str) -> str:
@@ -131,7 +130,7 @@ class Records:
         self._kept_bytes = self._read_bytes = 0
         self._limit: int | None = None  # of ``_read_bytes``, while a record is decoded
 
-    def of(self, kind: type[T]) -> list[T]:
+    def of[T](self, kind: type[T]) -> list[T]:
         """Return the records of one class, in the order of the file."""
         return [each for each in self._kept if type(each) is kind]
 
@@ -158,7 +157,7 @@ class Records:
                 self._record(kind[0], unpacker)
         except msgpack.BufferFull:
             raise _unreadable(f"a value has more than {VALUE_MAX >> 20} MiB", "delete it, and save again") from None
-        except (msgpack.UnpackException, ValueError, OverflowError):  # no cause: it may quote a secret
+        except msgpack.UnpackException, ValueError, OverflowError:  # no cause: it may quote a secret
             raise _unreadable(f"record {self.counts.total()} is not valid MessagePack") from None
         raise _unreadable(f"it has more than {RECORDS_MAX} records", "delete unused keys, and save again")
 

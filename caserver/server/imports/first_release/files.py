@@ -46,7 +46,7 @@ def is_former(document: bytes | None) -> bool:
     """Return whether a marker or an export has the format of release 8dec811."""
     try:
         return bool(json.loads(document or b"")["format"] == 1)
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return False
 
 

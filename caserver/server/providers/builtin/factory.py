@@ -168,7 +168,7 @@ def _report_missing_key(reader: ConfigReader, stored: _OwnRoot, root_cert: str |
 def _fits(root_cert: str, key: OperatorKey) -> bool:
     try:
         return bool(with_key(read_chain(root_cert), key.load(trusted=True).public_key()))
-    except (ValueError, InvalidConfig):
+    except ValueError, InvalidConfig:
         return False
 
 

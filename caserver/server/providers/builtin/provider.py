@@ -227,7 +227,7 @@ def _sign_leaf(issuer: LeafSigner, order: SigningOrder) -> SignedLeaf | Caserver
         return ProviderRefused("the order has no serial number, which the built-in provider needs")
     try:
         return SignedLeaf(issuer.sign(order), order.serial)
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return ProviderRefused("the public key of the CSR is not supported; create a new P-256 key")
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Protocol, TypeVar, cast
+from typing import Protocol, cast
 
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
@@ -24,7 +24,6 @@ from caserver.server.state.stored.model import KeyName
 NO_DEVICE = "its settings name no device"
 SET_UP = outside("add connect { pkcs11 { module, token, pin_file } }, and restart it")
 
-T = TypeVar("T")
 _Message = tuple[str, bytes]  # the name of the hash, and the bytes to sign
 
 
@@ -140,7 +139,7 @@ class DeviceKey:
         self.key = cast("PrivateKey", self._stand_in)
         self.warnings: tuple[Note, ...] = ()  # about a key that was just made
 
-    async def use(self, function: Callable[[], T]) -> T:
+    async def use[T](self, function: Callable[[], T]) -> T:
         """Return the result of a pure function that signs with ``key``."""
         wanted: dict[_Message, bytes] = {}
         result = self._stand_in.lend(lambda message: wanted.setdefault(message, b"\0"), function)
@@ -162,7 +161,7 @@ class _StandIn:
     def public_key(self) -> ClassicalPublicKey:
         return self._public
 
-    def lend(self, signature: Callable[[_Message], bytes], function: Callable[[], T]) -> T:
+    def lend[T](self, signature: Callable[[_Message], bytes], function: Callable[[], T]) -> T:
         self._signature = signature
         try:
             return function()

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock
 from caserver.errors import ProviderUnavailable
 from caserver.server.config.device_settings import DeviceSettings
 from caserver.server.providers.pkcs11.jobs import Create, Job, Sign
-
-T = TypeVar("T")
 
 
 class Timeouts:
@@ -31,7 +28,7 @@ class Timeouts:
         """Seconds since this server was last making a key; 0 while it does."""
         return 0.0 if self._making else self._clock.monotonic() - self._made_at
 
-    async def answer(self, job: Job, read: Callable[[], Awaitable[T]]) -> T:
+    async def answer[T](self, job: Job, read: Callable[[], Awaitable[T]]) -> T:
         """Return the result of ``read``, which may be cancelled and called again; ProviderUnavailable if it is late."""
         settings = self._settings
         if isinstance(job, Sign):
@@ -46,7 +43,7 @@ class Timeouts:
         finally:
             self._making, self._made_at = self._making - 1, self._clock.monotonic()
 
-    async def _within(self, setting: str, seconds: float, read: Callable[[], Awaitable[T]], *, extra: float) -> T:
+    async def _within[T](self, setting: str, seconds: float, read: Callable[[], Awaitable[T]], *, extra: float) -> T:
         """The time starts anew while the device is known to do other work, for at most ``extra`` seconds."""
         last_start = self._clock.monotonic() + seconds + extra
         while True:

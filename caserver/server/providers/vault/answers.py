@@ -81,7 +81,7 @@ def parse_answer(status: int, content_type: str, body: bytes, index: str = "") -
     if content_type.startswith("application/json"):
         try:
             content = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             content = None
     document = content if isinstance(content, dict) else {}
     data = _mapping(document.get("data", document))  # sys/health has no envelope
@@ -105,7 +105,7 @@ def parse_answer(status: int, content_type: str, body: bytes, index: str = "") -
 def _cluster_of(index: str) -> str:
     try:
         position = msgspec.json.decode(base64.b64decode(index), type=Position)
-    except (ValueError, RecursionError, msgspec.DecodeError):
+    except ValueError, RecursionError, msgspec.DecodeError:
         return ""
     return position.cluster if position.value.isdecimal() else ""
 

@@ -13,7 +13,7 @@ from functools import partial
 from http import HTTPStatus
 from math import inf
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 import structlog
@@ -44,7 +44,6 @@ _ELECTION_PAUSE = 0.1  # seconds
 LOOKUP_PATH = "auth/token/lookup-self"
 RENEW_PATH = "auth/token/renew-self"
 
-_T = TypeVar("_T")
 
 _log = structlog.get_logger("caserver.providers.vault.session")
 
@@ -258,7 +257,7 @@ class VaultSession:
     ) -> Answer:
         return await self._within(DEADLINE, lambda ends: self._send(method, path, body, namespace=namespace, ends=ends))
 
-    async def _within(self, deadline: float, step: Callable[[float], Awaitable[_T]]) -> _T:
+    async def _within[T](self, deadline: float, step: Callable[[float], Awaitable[T]]) -> T:
         """Run ``step``, which takes the monotonic end of the deadline."""
         try:
             return await within(self._clock, deadline, step(self._clock.monotonic() + deadline))

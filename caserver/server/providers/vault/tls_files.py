@@ -48,7 +48,7 @@ def tls_context(certificates: Certificates, *, verify: bool) -> ssl.SSLContext:
             key_pem=certificates.key,
             verify=verify,
         )
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         if problem := tls_problem(certificates.key):
             raise InvalidConfig(f"KeyFile: {problem}") from None
         raise InvalidConfig(

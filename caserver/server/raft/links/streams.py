@@ -279,7 +279,7 @@ class Streams:
         try:
             self._on_link(link.peer, True)
             await link.frames.deliver(_refuse)
-        except (OSError, Malformed):
+        except OSError, Malformed:
             pass  # the link is gone, for whatever reason
         finally:
             self._unlink(link)

@@ -386,7 +386,7 @@ def marker_hint(directory: Path) -> dict[str, object]:
     """
     try:
         fields = json.loads((directory / MARKER_FILE).read_bytes())
-    except (OSError, ValueError):  # ``DataDir.open`` reports the fault
+    except OSError, ValueError:  # ``DataDir.open`` reports the fault
         return {}
     return fields if isinstance(fields, dict) else {}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from operator import attrgetter
-from typing import TypeVar, assert_never
+from typing import assert_never
 
 from immutables import Map
 from msgspec import UNSET
@@ -66,7 +66,6 @@ MODE_WRITTEN = "acl mode"  # result of a request that set the mode; other result
 _INDEXED = attrgetter("id", "description", "services", "expires_at", *HOST_OPTIONS)  # of a host
 
 Step = tuple[CAState, Result]
-StampedT = TypeVar("StampedT", Token, Policy, AuthMethod, BindingRule, Host)
 _TokenWrite = ACLBootstrap | SetACLMode | SetToken | DeleteToken | SetPolicy | DeletePolicy
 _Write = _TokenWrite | LoginCommand  # commands with a request ID
 _Changed = tuple[ACLState, str]  # the next ACLs, and the ID of what changed in them
@@ -406,7 +405,9 @@ def _with_departure(acl: ACLState, command: MarkDeparture, index: Index) -> ACLS
     return with_hosts(with_tokens(acl, gone=acl.tokens_in(keys)), departed, known)
 
 
-def _stamped(new: StampedT, known: StampedT | None, index: Index) -> StampedT:
+def _stamped[StampedT: (Token, Policy, AuthMethod, BindingRule, Host)](
+    new: StampedT, known: StampedT | None, index: Index
+) -> StampedT:
     """Return ``new`` with the indexes of its creation and of this change."""
     return replace(new, create_index=index if known is None else known.create_index, modify_index=index)
 

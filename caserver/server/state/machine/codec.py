@@ -15,7 +15,7 @@ from heapq import merge
 from io import BytesIO
 from itertools import islice
 from sys import intern
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from immutables import Map
 from msgspec import UNSET, DecodeError, Raw, convert
@@ -42,8 +42,6 @@ from caserver.server.state.stored.model import (
 )
 from caserver.server.state.stored.value import Value
 
-T = TypeVar("T")
-K = TypeVar("K", str, bytes)
 Keep = Callable[[Token | Host], bool] | None  # selects the tokens and hosts of a decoded state; None: all
 
 _COMMAND_BASE, _STATE_BASE = 5, 6  # a version is its base plus the level
@@ -274,7 +272,7 @@ def _batches(line: Batches) -> Iterator[tuple[int, LeafBatch]]:
         yield number, HeldBatch(*members, tuple(map(intern, holders))) if holders else LeafBatch(*members)
 
 
-def _key_slices(table: Map[K, Any]) -> Generator[None, None, Iterator[tuple[K, ...]]]:
+def _key_slices[K: (str, bytes)](table: Map[K, Any]) -> Generator[None, None, Iterator[tuple[K, ...]]]:
     """Sort the keys in steps, and return them as ``_slices``. To sort all at once would delay heartbeats."""
     runs = []
     for keys in _slices(table):
@@ -284,7 +282,7 @@ def _key_slices(table: Map[K, Any]) -> Generator[None, None, Iterator[tuple[K, .
     return _slices(merge(*runs))
 
 
-def _slices(items: Iterable[T]) -> Iterator[tuple[T, ...]]:
+def _slices[T](items: Iterable[T]) -> Iterator[tuple[T, ...]]:
     """Yield ``items`` in tuples for one line each; one empty tuple if there are none."""
     left = iter(items)
     yield tuple(islice(left, _ITEMS_PER_LINE))
@@ -321,7 +319,7 @@ def _with_line(state: CAState, line: Line, level: int, keep: Keep) -> CAState:
     return state
 
 
-def _decode(decoder: Decoder[T], data: bytes) -> T:
+def _decode[T](decoder: Decoder[T], data: bytes) -> T:
     try:
         return decoder.decode(data)
     except (DecodeError, ValueError, RecursionError) as exc:  # ValueError: invalid UTF-8

@@ -8,12 +8,9 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from immutables import Map
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 _STEPS_KEPT = 64  # changes that ``changed_keys`` follows back
 _NO_KEYS: Map[Any, None] = Map()
@@ -27,7 +24,7 @@ class _Entry(NamedTuple):
     ]  # former tables and their changed keys, newest first
 
 
-class NameIndex(Generic[K, V]):
+class NameIndex[K, V]:
     """Finds the rows of a table by their names. Any thread may use it."""
 
     def __init__(self, names_of: Callable[[K, V], Iterable[str]]) -> None:

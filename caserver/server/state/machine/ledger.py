@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TypeVar
 
 from immutables import Map
 from msgspec.structs import replace
 
 from caserver.server.state.stored.model import HOUR, CARoot, LeafBatch, LeafRecord, Ledger, LedgerHour
 
-K = TypeVar("K")
-V = TypeVar("V")
 Place = tuple[int, int, int]  # hour of expiry, number of the batch, number of the leaf in it
 BACKDATED = 60  # seconds between NotBefore of a leaf and now, for clocks that are slow
 _NO_HOUR = LedgerHour(0, 0, Map())
@@ -71,7 +68,7 @@ def without_roots(ledger: Ledger, gone: Iterable[CARoot]) -> Ledger:
     return replace(ledger, hours=hours, leaf_count=count)
 
 
-def without(found: Map[K, V], keys: Iterable[K]) -> Map[K, V]:
+def without[K, V](found: Map[K, V], keys: Iterable[K]) -> Map[K, V]:
     """Return ``found`` without ``keys``; KeyError if one is missing."""
     left = found.mutate()
     for key in keys:

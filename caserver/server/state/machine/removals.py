@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from heapq import nsmallest
-from typing import Any, TypeVar
+from typing import Any
 
 from immutables import Map
 from msgspec import UNSET, Struct, UnsetType
@@ -25,10 +25,6 @@ from caserver.server.state.stored.level_numbers import HOST_KEYS_LEVEL, REMOVALS
 from caserver.server.state.stored.login import Bar, Host, Principal
 from caserver.server.state.stored.model import HOUR, BarredRoot, CARoot, CAState, GivenRoot, Removals, RootID
 from caserver.server.state.stored.name_bar import NameBar
-
-T = TypeVar("T")
-K = TypeVar("K", str, int)
-BarKey = TypeVar("BarKey", Principal, str)
 
 ROOTS_LEVEL = 3  # the state remembers given roots, and the IDs of roots beyond ``ROOTS_MAX``
 ROOTS_MAX = 256
@@ -59,7 +55,7 @@ def name_bars_of(state: CAState) -> Map[str, NameBar]:
     return (state.removals and state.removals.name_bars) or Map()
 
 
-def barred_in(bars: Mapping[BarKey, Bar | NameBar]) -> set[BarKey]:
+def barred_in[BarKey: (Principal, str)](bars: Mapping[BarKey, Bar | NameBar]) -> set[BarKey]:
     """Return the machines and subjects, or the names, that were not readmitted."""
     return {key for key, bar in bars.items() if bar.readmitted_at is None}
 
@@ -304,11 +300,11 @@ def _latest(count: int) -> Callable[[Any, _Update], Any]:
     return lambda items, _update: items[-count:] if items else items
 
 
-def _unlimited(value: T, _update: _Update) -> T:
+def _unlimited[T](value: T, _update: _Update) -> T:
     return value
 
 
-def _beyond(count: int, entries: Map[K, int]) -> list[K]:
+def _beyond[K: (str, int)](count: int, entries: Map[K, int]) -> list[K]:
     """Return the keys with the lowest values, so that ``count`` entries remain without them."""
     return [key for _, key in nsmallest(len(entries) - count, zip(entries.values(), entries, strict=True))]
 
@@ -396,12 +392,16 @@ class _Merge(Struct, frozen=True):
     now: int
 
 
-def _all_items(saved: tuple[T, ...] | UnsetType, present: tuple[T, ...] | UnsetType, _merge: _Merge) -> tuple[T, ...]:
+def _all_items[T](
+    saved: tuple[T, ...] | UnsetType, present: tuple[T, ...] | UnsetType, _merge: _Merge
+) -> tuple[T, ...]:
     """Return each item once. The items that only the cluster has come last, so a limit drops them last."""
     return tuple(dict.fromkeys((*(saved or ()), *(present or ()))))
 
 
-def _all_entries(saved: Map[K, int] | UnsetType, present: Map[K, int] | UnsetType, _merge: _Merge) -> Map[K, int]:
+def _all_entries[K: (str, int)](
+    saved: Map[K, int] | UnsetType, present: Map[K, int] | UnsetType, _merge: _Merge
+) -> Map[K, int]:
     entries: Map[K, int] = saved or Map()
     return entries.update(present or {})
 

@@ -77,11 +77,9 @@ class Service:
             tls.load_cert_chain(file.name)
         connection = tls.wrap_socket(plain, server_side=is_server)
         (peer,) = (name for kind, name in connection.getpeercert()["subjectAltName"] if kind == "URI")
-        root = connection._sslobj.get_verified_chain()[-1].public_bytes()  # public only since Python 3.13
+        root = connection.get_verified_chain()[-1]
         bundle = bundles.get_bundle_for_trust_domain(SpiffeId(peer).trust_domain)
-        if not (
-            peer in self._peers and bundle and x509.load_pem_x509_certificate(root.encode()) in bundle.x509_authorities
-        ):
+        if not (peer in self._peers and bundle and x509.load_der_x509_certificate(root) in bundle.x509_authorities):
             connection.close()
             raise ConnectionError(f"refused {peer}")
         return connection

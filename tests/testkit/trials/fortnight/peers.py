@@ -111,7 +111,7 @@ def accepts(program: Server | Client, peer: Files) -> bool:
     """Return whether a program accepts a peer that accepts everybody. OSError if it is down or silent: that is no refusal."""
     try:
         program.meet(Files(peer.chain, peer.key, ""))
-    except (ConnectionRefusedError, TimeoutError):
+    except ConnectionRefusedError, TimeoutError:
         raise
     except OSError:
         return False

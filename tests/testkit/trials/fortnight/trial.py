@@ -172,7 +172,7 @@ class Trial:
         began, now = time.monotonic(), self._site.clock.now()
         try:
             leaf = self._programs[name].meet(Files.of(self._shop))
-        except (ConnectionError, TimeoutError, ssl.SSLEOFError, ssl.SSLZeroReturnError):  # no alert of TLS
+        except ConnectionError, TimeoutError, ssl.SSLEOFError, ssl.SSLZeroReturnError:  # no alert of TLS
             if self._site.units[name].was_down(since=began):
                 return RESTARTING
             raise

@@ -235,7 +235,7 @@ def _accepts(port: int, dialogue: Dialogue, peer: Files) -> bool:
     tls.verify_mode = CERT_NONE
     try:
         converse(port, dialogue, tls)
-    except (ConnectionRefusedError, TimeoutError):
+    except ConnectionRefusedError, TimeoutError:
         raise
     except OSError:
         return False

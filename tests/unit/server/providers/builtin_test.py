@@ -2,7 +2,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 import pytest
 from cryptography import x509
@@ -20,7 +19,6 @@ from tests.testkit.keys import key_pem, private_key
 from tests.testkit.programs.vault import listed
 from tests.testkit.rigs.nodes import CLUSTER_ID, TRUST_DOMAIN, operator_root
 
-T = TypeVar("T")
 CLOCK = ManualClock()
 NOW = CLOCK.now()
 
@@ -29,7 +27,7 @@ class CountingWorkers(InlineWorkers):
     def __init__(self) -> None:
         self.calls = 0
 
-    async def run(self, function: Callable[..., T], *args: object) -> T:
+    async def run[T](self, function: Callable[..., T], *args: object) -> T:
         self.calls += 1
         return await super().run(function, *args)
 

@@ -306,7 +306,7 @@ async def test_a_refused_client_that_keeps_sending_can_read_the_error() -> None:
                 writer.write(b"x" * 1000000)
                 sent += 1
                 await asyncio.wait_for(writer.drain(), 1)
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             pass
         answer = parsed(await asyncio.wait_for(reader.read(), 10))
         await closed(writer)

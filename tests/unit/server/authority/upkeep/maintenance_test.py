@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 from msgspec.structs import replace
@@ -32,8 +31,6 @@ from tests.testkit.rigs.nodes import (
 
 UNLIMITED = {"CSRMaxPerSecond": 0}
 HOUR = 3600
-
-T = TypeVar("T")
 
 
 def listed(node: Node) -> set[str]:
@@ -89,7 +86,7 @@ class DefectiveLog(FakeLog):
         super().__init__()
         self._defects = iter([LookupError("a defect"), LookupError("another")])
 
-    async def changed(self, select: Callable[[CAState, Leadership], T], seen: T) -> T:
+    async def changed[T](self, select: Callable[[CAState, Leadership], T], seen: T) -> T:
         if select is agenda and (defect := next(self._defects, None)) is not None:
             raise defect
         return await super().changed(select, seen)
