@@ -24,9 +24,9 @@ find_python() {
     if [ -z "${PYTHON:-}" ]; then
         candidates=()
         for version in $usual $pythons; do
-            candidates+=("/usr/bin/python$version" "python$version")
+            candidates+=("/usr/bin/python$version" "python$version" "$own_python/bin/python$version")
         done
-        candidates+=(python3 "$own_python/bin/python")
+        candidates+=(python3)
     fi
     for candidate in "${candidates[@]}"; do
         if is_suitable "$candidate"; then
@@ -50,7 +50,7 @@ need_python() { # sets python
     fi
     say "installing Python $usual in $own_python"
     micromamba create -q -y -p "$own_python" -c conda-forge "python=$usual" >&2
-    python=$(find_python)
+    python=$own_python/bin/python$usual
 }
 
 need_build_tools() { # PYTHON

@@ -215,7 +215,7 @@ def test_an_unsuitable_python_is_refused(tmp_path: Path, version: str, said: str
         python.write_text(f'#!/bin/sh\n[ "$1" = -V ] && echo Python {version}.1 || echo {version}\n')
         python.chmod(0o755)
     shutil.copytree(ROOT / "scripts", tmp_path / "scripts", ignore=shutil.ignore_patterns("*.py", "__pycache__"))
-    for name in ("pyproject.toml", ".python-version"):
+    for name in ("pyproject.toml", ".python-version", "requirements.lock"):
         shutil.copy(ROOT / name, tmp_path)
     environ = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "PYTHON": str(python)}
 
