@@ -56,7 +56,7 @@ def warning(text: str) -> str:
 
 def warn_of_placeholder(name: str, text: str) -> None:
     """Print a warning if the text of a flag or a setting has an unfilled part of a template."""
-    placeholders.warn_of(text, lambda problem: warn([f"{name}: {problem}"]), name)
+    placeholders.warn_of(text, lambda problem: warn([f"{name}: {problem}"]))
 
 
 def warn(warnings: list[str]) -> None:

@@ -469,8 +469,7 @@ class _HCL:
         while len(self.placeholders) < _FAULTS_MAX and (mark := placeholders.MARK.search(text, at)):
             line += text.count("\n", at, mark.start())
             keep = f'To keep the text, write its "{mark[0]}" as {placeholders.escape(mark)}, in quotes'
-            problem = placeholders.problem(mark, ".".join(path[-2:]))  # a block such as "tokens" marks secrets, too
-            warning = f"{self._place(line, path)}: {problem}. {keep}"
+            warning = f"{self._place(line, path)}: {placeholders.problem(mark)}. {keep}"
             self.placeholders.append(Placeholder("".join(path[-1:]), printable(warning)))
             if (at := text.find("\n", mark.start())) < 0:
                 return

@@ -8,23 +8,20 @@ from collections.abc import Callable
 # The first character of: ${ %{ (Terraform), {{ {% (Jinja, Helm), <% (ERB), $( (Kubernetes) and $NAME (envsubst).
 # "{{ Get" begins a template for an address, which servers do evaluate.
 MARK = re.compile(r"[$%](?=\{)|\{(?=%|\{(?!-? ?Get[A-Z]))|<(?=%)|\$(?=\(|[A-Z_]{2})")
-_SECRET = re.compile(r"(secret|password|token|private_?key\b|jwt|encrypt|management|master)(?!\w*file)", re.IGNORECASE)
-_WHOLE = re.compile(r"(?:[$%]?\{[{%]?|<%=?|\$\()[\w .|-]{1,60}(?:%?\}\}?|%>|\))", re.ASCII)
+_WHOLE = re.compile(r'(?<![^"])(?:[$%]?\{[{%]?|<%=?|\$\()[\w .|-]{1,60}(?:%?\}\}?|%>|\))(?![^"])', re.ASCII)
 
 
-def problem(mark: re.Match[str], key: str = "") -> str:
-    """Return the warning for a match of ``MARK``. It quotes only a whole placeholder, and never a part of a secret."""
-    before = mark.string[mark.string.rfind("\n", 0, mark.start()) + 1 : mark.start()]  # a whole file has its keys there
-    is_secret = _SECRET.search(f"{key} {before}")
-    whole = _WHOLE.fullmatch(mark.string) if is_secret else _WHOLE.match(mark.string, mark.start())
+def problem(mark: re.Match[str]) -> str:
+    """Return the warning for a match of ``MARK``. It quotes a placeholder only if that is a whole value, and so no part of a secret."""
+    whole = _WHOLE.match(mark.string, mark.start())
     shown = whole[0] if whole else f"{mark[0]}..."
     return f'"{shown}" counts as plain text, because caserver fills in no templates; write the value itself'
 
 
-def warn_of(text: str, warn: Callable[[str], object], key: str = "") -> None:
+def warn_of(text: str, warn: Callable[[str], object]) -> None:
     """Warn of the first placeholder in a text."""
     if mark := MARK.search(text):
-        warn(problem(mark, key))
+        warn(problem(mark))
 
 
 def escape(mark: re.Match[str]) -> str:

@@ -118,7 +118,7 @@ async def test_the_commands_for_policies_warn_of_a_name(site, name):
 
 
 async def test_other_commands_warn_of_a_placeholder(site):
-    config = site.file(method(BoundIssuer="https://${var.host}")["config"], "config.json")
+    config = site.file(method(BoundIssuer="${var.host}")["config"], "config.json")
     rule = ("binding-rules", "create", "-method=m", "-bind-name=${value.subject}")
     settings = site.file({"Provider": "consul", "Config": {"PrivateKeyType": "{{ type }}"}}, "ca.json")
 
@@ -150,12 +150,14 @@ async def test_a_variable_of_a_shell_in_a_rule_is_named(site, name):
 async def test_no_part_of_a_secret_is_quoted(site):
     settings = site.file('data_dir = "/nowhere"\nacl { tokens { initial_management = "Zq$(hunter2)9" } }', "ca1.hcl")
     agent = site.file('data_dir = "/nowhere"\nacl { tokens { agent = "Zq$(hunter2)9" } }', "ca2.hcl")
-    whole = site.file('{"Config": {"Token": "Zq{{hunter2}}9"}}', "ca.json")
+    whole = site.file('{"Config": {"Token":\n"Zq{{hunter2}}9"}}', "ca.json")
 
     for words in (
         ("validate", str(settings)),
         ("validate", str(agent)),
         ("config", "set", "-dry-run", "Token=Zq{{hunter2}}9"),
+        ("config", "set", "-dry-run", "PIN={{hunter2}}9"),
+        ("config", "set", "-dry-run", "Address=https://user:Zq$(hunter2)@vault"),
         ("config", "set", "-dry-run", "AuthMethod.Params.SecretID=Zq{{hunter2}}9"),
         ("connect", "ca", "set-config", "-dry-run", f"-config-file={whole}"),
     ):
