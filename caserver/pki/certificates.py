@@ -9,9 +9,11 @@ from __future__ import annotations
 import hashlib
 import re
 import warnings
+from collections.abc import Callable
 from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import ip_address
+from operator import attrgetter
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -30,6 +32,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig, ProviderRefused
 from caserver.pki import keys
 from caserver.pki.csr import sign_csr
+from caserver.pki.extension_lists import extensions
 from caserver.pki.post_quantum.parameters import OIDS, name_of_key
 from caserver.pki.spiffe import signing_uri
 
@@ -43,12 +46,12 @@ _OLD_NAME = (
     "it is not UTF-8, as with an accented letter in a T61String; that CA needs a certificate with its name as "
     "UTF8String (in openssl, string_mask=utf8only), and must then sign again"
 )
-_LATE_PARTS = {
-    "subject": ("subject", _OLD_NAME),
-    "issuer name": ("issuer", _OLD_NAME),
-    "list of extensions": ("extensions", "{}; have it signed again without that fault"),
-    "start": ("not_valid_before_utc", "{}; have it signed again"),
-    "end": ("not_valid_after_utc", "{}; have it signed again"),
+_LATE_PARTS: dict[str, tuple[Callable[[x509.Certificate], object], str]] = {
+    "subject": (attrgetter("subject"), _OLD_NAME),
+    "issuer name": (attrgetter("issuer"), _OLD_NAME),
+    "list of extensions": (extensions, "{}; have it signed again without that fault"),
+    "start": (attrgetter("not_valid_before_utc"), "{}; have it signed again"),
+    "end": (attrgetter("not_valid_after_utc"), "{}; have it signed again"),
 }
 # These extensions describe the issuer, so a cross-signed copy must not repeat them.
 _ISSUER_EXTENSIONS = frozenset(
@@ -139,9 +142,9 @@ def load_certificate(pem: str) -> x509.Certificate:
 
 def unreadable_part(certificate: x509.Certificate) -> str | None:
     """Parse the parts that cryptography parses at first use. Return which one it cannot read, and what helps."""
-    for part, (attribute, why) in _LATE_PARTS.items():
+    for part, (read, why) in _LATE_PARTS.items():
         try:
-            getattr(certificate, attribute)
+            read(certificate)
         except (ValueError, TypeError, KeyError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as exc:
             return f"the {part} of a certificate cannot be read: {why.format(printable(str(exc))[:200])}"
     return None
@@ -182,7 +185,7 @@ def to_pem(certificate: x509.Certificate) -> str:
 def extension[Extension: x509.ExtensionType](certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:
     """Return the extension of this type, or None."""
     try:
-        return certificate.extensions.get_extension_for_class(kind).value
+        return extensions(certificate).get_extension_for_class(kind).value
     except x509.ExtensionNotFound:
         return None
 
@@ -379,7 +382,7 @@ def with_name(root_pem: str, name: x509.GeneralName) -> str:
     times = root.not_valid_before_utc, root.not_valid_after_utc
     builder = x509.CertificateBuilder(root.subject, root.subject, root.public_key(), 1, *times)
     names = x509.SubjectAlternativeName([*(extension(root, x509.SubjectAlternativeName) or ()), name])
-    for each in root.extensions:
+    for each in extensions(root):
         builder = builder if each.oid == names.oid else builder.add_extension(each.value, each.critical)
     builder = builder.add_extension(names, critical=False)
     return to_pem(sign_certificate(builder, ec.derive_private_key(1, ec.SECP256R1()), hashes.SHA256()))
@@ -387,7 +390,7 @@ def with_name(root_pem: str, name: x509.GeneralName) -> str:
 
 def _subject_extensions(certificate: x509.Certificate) -> list[x509.Extension[x509.ExtensionType]]:
     """Return the extensions for a copy of a root. Unlike a root, it needs a critical Key Usage (X509-SVID 4.3)."""
-    found = {each.oid: each for each in certificate.extensions if each.oid not in _ISSUER_EXTENSIONS}
+    found = {each.oid: each for each in extensions(certificate) if each.oid not in _ISSUER_EXTENSIONS}
     usage = extension(certificate, x509.KeyUsage) or ROOT_KEY_USAGE
     for value in (usage, extension(certificate, x509.BasicConstraints)):
         if value is not None:

@@ -28,6 +28,7 @@ from caserver.pki.certificates import (
     public_key_der,
     read_first,
 )
+from caserver.pki.extension_lists import extensions
 
 # Cross-signed certificates that a leaf carries in every handshake. Eight of RSA-4096 roots have 10 kB, which still fits into
 # TCP's first flight. Only proxies that trust a root more than eight rotations old need more.
@@ -134,7 +135,7 @@ def _validity(certificate: x509.Certificate) -> tuple[int, int]:
 def unknown_critical_extensions(certificate: x509.Certificate) -> list[str]:
     """Return the OIDs of critical extensions that verifiers may not know."""
     return [
-        each.oid.dotted_string for each in certificate.extensions if each.critical and each.oid not in _KNOWN_CRITICAL
+        each.oid.dotted_string for each in extensions(certificate) if each.critical and each.oid not in _KNOWN_CRITICAL
     ]
 
 

@@ -1,4 +1,4 @@
-"""Splits DER, for the parts of a certificate or CSR that ``cryptography`` does not show."""
+"""Splits and joins DER, for the parts of a certificate or CSR that ``cryptography`` does not show."""
 
 from __future__ import annotations
 
@@ -29,3 +29,11 @@ def sequence(der: bytes) -> list[tuple[int, bytes]]:
     if tag != SEQUENCE:
         raise ValueError("not a SEQUENCE")
     return elements(content)
+
+
+def element(tag: int, content: bytes) -> bytes:
+    """Encode one element."""
+    if len(content) < _LONG_FORM:
+        return bytes([tag, len(content)]) + content
+    size = len(content).to_bytes((len(content).bit_length() + 7) // 8)
+    return bytes([tag, _LONG_FORM + len(size)]) + size + content

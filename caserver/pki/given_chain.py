@@ -26,6 +26,7 @@ from caserver.pki.certificates import (
     unreadable_part,
 )
 from caserver.pki.chain import leads_to, named, path_between
+from caserver.pki.extension_lists import extensions
 from caserver.pki.name_constraints import directory_names, permits_name, readable_limits, shown
 from caserver.pki.paths import go_warnings, has_strong_hash, path_faults
 from caserver.pki.spiffe import signing_uri
@@ -165,7 +166,7 @@ def _strict_lacks(authority: x509.Certificate, *, is_anchor: bool) -> list[str]:
     needs = {
         "Key Usage": extension(authority, x509.KeyUsage),
         "critical Basic Constraints": any(
-            each.critical and each.oid == x509.BasicConstraints.oid for each in authority.extensions
+            each.critical and each.oid == x509.BasicConstraints.oid for each in extensions(authority)
         ),
         "Subject Key Identifier": key_id(authority),
         "Authority Key Identifier": is_anchor or extension(authority, x509.AuthorityKeyIdentifier),

@@ -22,6 +22,7 @@ from cryptography.x509.name import _ASN1Type
 from cryptography.x509.oid import NameOID
 from msgspec import Struct
 
+from caserver.pki.extension_lists import extensions
 from caserver.pki.name_constraints import shown, subtrees
 
 _LABEL = r"(?!-)[A-Za-z0-9-]{1,63}(?<!-)"
@@ -75,7 +76,7 @@ class Limits(Struct, frozen=True):
 
 def limits_of(authority: x509.Certificate) -> Limits | None:
     """Return the Name Constraints of a CA. Java ignores the whole extension if it cannot read one of them."""
-    for each in authority.extensions:
+    for each in extensions(authority):
         if isinstance(each.value, x509.NameConstraints) and not any(_unreadable(each.value)):
             return Limits(tuple(each.value.permitted_subtrees or ()), tuple(each.value.excluded_subtrees or ()))
     return None
@@ -85,7 +86,7 @@ def reading_problems(authority: x509.Certificate) -> Iterator[str]:
     """Name each reason why Java cannot load a CA certificate."""
     if not authority.subject.rdns:
         yield "has an empty subject, but Java needs the name of each issuer"
-    for each in authority.extensions:
+    for each in extensions(authority):
         if each.critical:
             yield from _unreadable(each.value)
 
@@ -128,7 +129,7 @@ def brief(name: x509.GeneralName) -> str:
 
 
 def _alternative_names(certificate: x509.Certificate) -> list[x509.GeneralName]:
-    found = (each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName))
+    found = (each.value for each in extensions(certificate) if isinstance(each.value, x509.SubjectAlternativeName))
     return [name for names in found if not any(_unreadable(names)) for name in names]
 
 

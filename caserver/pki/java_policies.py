@@ -13,6 +13,7 @@ from cryptography.hazmat import asn1
 from cryptography.x509.oid import CertificatePoliciesOID, ExtensionOID
 
 from caserver.pki.certificates import extension
+from caserver.pki.extension_lists import extensions
 from caserver.pki.java_names import is_self_issued
 
 _ANY = CertificatePoliciesOID.ANY_POLICY
@@ -48,7 +49,7 @@ def policy_problems(path: Sequence[x509.Certificate]) -> Iterator[tuple[x509.Cer
             yield authority, "has a Policy Mapping with anyPolicy, which RFC 5280 forbids"
         expected = _mapped(valid, mappings, is_allowed=mappings_left > 0)
         any_left, mappings_left = any_left - is_counted, mappings_left - is_counted
-        for each in authority.extensions:
+        for each in extensions(authority):
             if each.critical and isinstance(each.value, x509.InhibitAnyPolicy):  # otherwise Java ignores it
                 any_left = min(any_left, each.value.skip_certs)
         if (limits := extension(authority, x509.PolicyConstraints)) and limits.inhibit_policy_mapping is not None:
@@ -56,7 +57,7 @@ def policy_problems(path: Sequence[x509.Certificate]) -> Iterator[tuple[x509.Cer
 
 
 def _qualifier_problems(authority: x509.Certificate) -> Iterator[str]:
-    for each in authority.extensions:
+    for each in extensions(authority):
         if each.critical and isinstance(each.value, x509.CertificatePolicies):
             qualified = [one.policy_identifier for one in each.value if one.policy_qualifiers]
             if policies := ", ".join(oid.dotted_string for oid in qualified if oid != _ANY):
@@ -84,7 +85,7 @@ def _mapped(
 def _mappings(authority: x509.Certificate) -> list[_Mapping]:
     """Return the Policy Mappings, which cryptography leaves as DER. Java ignores a damaged extension."""
     try:
-        der = authority.extensions.get_extension_for_oid(ExtensionOID.POLICY_MAPPINGS).value.public_bytes()
+        der = extensions(authority).get_extension_for_oid(ExtensionOID.POLICY_MAPPINGS).value.public_bytes()
         # The decoder reads a list only as a member of a sequence.
         return asn1.decode_der(_Mappings, asn1.encode_der(_Wrapped(content=asn1.decode_der(asn1.TLV, der)))).content
     except x509.ExtensionNotFound, ValueError:

@@ -29,6 +29,7 @@ from caserver.pki.certificates import (
 )
 from caserver.pki.chain import named, unknown_critical_extensions
 from caserver.pki.dns_names import template_of
+from caserver.pki.extension_lists import extensions
 from caserver.pki.given_chain import (
     GivenChain,
     UnreadablePart,
@@ -238,7 +239,7 @@ def _ca_faults(certificate: x509.Certificate) -> list[Fault]:
         faults.append(Fault(_FIELD, "has no Basic Constraints", ca_remedy))
     elif not constraints.ca:
         faults.append(Fault(_FIELD, "is not a CA (CA:FALSE)", ca_remedy))
-    elif not certificate.extensions.get_extension_for_class(x509.BasicConstraints).critical:
+    elif not extensions(certificate).get_extension_for_class(x509.BasicConstraints).critical:
         faults.append(Fault(_FIELD, "its Basic Constraints are not critical", ca_remedy))
     usage = extension(certificate, x509.KeyUsage)
     if usage is None or not usage.key_cert_sign:

@@ -20,6 +20,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.pki.certificates import LEAF_EXTENDED_KEY_USAGE, extension, has_mldsa_signature, public_key_der
 from caserver.pki.chain import leads_to, named, same_authority, unknown_critical_extensions
+from caserver.pki.extension_lists import extensions
 from caserver.pki.keys import STRONG_HASHES
 from caserver.pki.name_constraints import exclusions, form_problems, is_readable, shown, subject_names, subtrees
 from caserver.pki.spiffe import signing_uri
@@ -96,14 +97,14 @@ def _encoding_problems(authority: x509.Certificate) -> Iterator[str]:
     yield from oid_problems(authority)
     if unknown := set(unknown_critical_extensions(authority)) - {ExtensionOID.CERTIFICATE_POLICIES.dotted_string}:
         yield f"has critical extensions that proxies may not know ({', '.join(sorted(unknown))})"
-    for each in authority.extensions:
+    for each in extensions(authority):
         if isinstance(each.value, x509.NameConstraints):
             yield from form_problems(each.value, critical=each.critical)
 
 
 def go_warnings(authority: x509.Certificate) -> Iterator[Note]:
     """Name what Go rejects in a CA certificate that is still accepted, because running clusters may have it."""
-    for each in authority.extensions:
+    for each in extensions(authority):
         is_strict = each.critical and isinstance(each.value, x509.SubjectAlternativeName)
         if is_strict and all(
             isinstance(name, x509.OtherName | x509.RegisteredID | x509.DirectoryName) for name in each.value
@@ -147,7 +148,7 @@ def oid_problems(authority: x509.Certificate) -> Iterator[str]:
     identifiers = {
         "policy": [each.policy_identifier for each in extension(authority, x509.CertificatePolicies) or ()],
         "subject attribute": [each.oid for each in authority.subject],
-        "extension": [each.oid for each in authority.extensions],
+        "extension": [each.oid for each in extensions(authority)],
         "Extended Key Usage": extension(authority, x509.ExtendedKeyUsage) or (),
     }
     for kind, found in identifiers.items():

@@ -272,3 +272,23 @@ def test_the_cluster_id_is_read_from_the_uri_of_a_root():
 @pytest.mark.parametrize("pem", ["", "garbage", mesh.leaf(mesh.root("ec-256"), "ec-256"), key_pem("ec-256")])
 def test_a_root_without_a_cluster_uri_has_no_cluster_id(pem: str):
     assert cluster_id_of_root(pem) is None
+
+
+def with_empty_list(oid):
+    empty = x509.UnrecognizedExtension(ObjectIdentifier(oid), b"\x30\x00")
+    return changed(lambda builder: builder.extensions.update({"names" if oid == "2.5.29.17" else oid: (empty, False)}))
+
+
+@pytest.mark.parametrize("oid", ["2.5.29.17", "2.5.29.18", "2.5.29.32"])
+def test_a_root_with_an_empty_list_opens_as_in_earlier_releases(oid):
+    pem = with_empty_list(oid)
+
+    assert describe(pem).serial == 2**150 + 5
+    assert certificates.extension(certificates.load_certificate(pem), x509.KeyUsage) == certificates.ROOT_KEY_USAGE
+    assert certificates.uri_sans(certificates.load_certificate(pem)) == (() if oid == "2.5.29.17" else (URI,))
+    assert oid == "2.5.29.17" or faults_of(pem) == ""
+
+
+def test_an_empty_list_of_purposes_is_still_refused():
+    with pytest.raises(InvalidConfig, match="the list of extensions of a certificate cannot be read"):
+        describe(with_empty_list("2.5.29.37"))
