@@ -11,6 +11,7 @@ import shutil
 from collections.abc import Sequence
 from pathlib import Path
 
+from caserver.common.file_types import is_dir
 from caserver.common.text import values
 from caserver.common.text.fields import REDACTED
 from caserver.common.text.quoting import last_argument, printable
@@ -143,7 +144,7 @@ def _not_executable(program: str) -> str:
             if exc.errno == errno.EACCES and "/" in program:
                 return f"the user of the agent may not enter a directory above {program}; check its permissions"
             continue
-        if each.is_dir():
+        if is_dir(each):
             return f"{each} is a directory; give the path of a program"
         if not mode & 0o111:
             return f"{each} is not executable; run chmod +x {last_argument(each)}"

@@ -378,6 +378,13 @@ def test_clock_randomness_and_threads_are_passed_in() -> None:
     assert set(uses) == AMBIENT_OWNERS, uses
 
 
+def test_no_closed_path_counts_as_missing() -> None:
+    """``pathlib`` answers False for every error. Use ``caserver.common.file_types``, or ``os.path`` where that is meant."""
+    asks_pathlib = re.compile(r"\.(exists|is_file|is_dir)\(\)|Path\.(exists|is_file|is_dir)")
+
+    assert [path.name for path in PACKAGE.rglob("*.py") if asks_pathlib.search(path.read_text())] == []
+
+
 def test_files_are_short_and_well_named() -> None:
     paths = [path for folder in ("caserver", "tests", "scripts") for path in (ROOT / folder).rglob("*.py")]
     lengths = {str(path.relative_to(ROOT)): len(path.read_bytes().splitlines()) for path in paths}

@@ -22,6 +22,7 @@ from caserver.cli.printers.output import complain, format_flag
 from caserver.cli.printers.results import conclude, narrate
 from caserver.client.client import variable
 from caserver.client.refusals import is_unknown_token
+from caserver.common.file_types import exists, is_file
 from caserver.common.files import replacing
 from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.text_files import read_text
@@ -58,7 +59,7 @@ def replace_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     The new token has a file of its own until the old one is deleted, so an interruption loses neither.
     """
     given = _given_file(parsed, environ)
-    if not given or not Path(given).is_file():
+    if not given or not is_file(Path(given)):
         raise UsageError("give the regular file with the token in -token-file or CASERVER_HTTP_TOKEN_FILE")
     path = Path(given).resolve()
     pending = path.with_name(f"{path.name}.next")
@@ -68,7 +69,7 @@ def replace_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
 
     try:
         read_text(path)  # with an empty file, the cluster would seem to have lost the token
-        old, new = _accessor(using(path)), _accessor(using(pending)) if pending.exists() else ""
+        old, new = _accessor(using(path)), _accessor(using(pending)) if exists(pending) else ""
         if not (old or new):
             raise CommandFailed(f"The cluster does not know the token in {given}; see `caserver help lost-token`")
         is_continued = new not in ("", old)

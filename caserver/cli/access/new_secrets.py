@@ -14,6 +14,7 @@ from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Flag, Kind
 from caserver.cli.printers.output import complain, escaped
 from caserver.cli.printers.streams import flush
+from caserver.common.file_types import exists, is_file
 
 OUT = Flag(
     "out",
@@ -72,7 +73,7 @@ def deliver[AnswerT](
     path = Path(acl.parsed.text("out"))
     action = Action('write -out="{out}"', out=acl.parsed.text("out"))
     try:
-        if path != Path(STANDARD_OUTPUT) and (path.is_symlink() or (path.exists() and not path.is_file())):
+        if path != Path(STANDARD_OUTPUT) and (path.is_symlink() or (exists(path) and not is_file(path))):
             raise ActionFailed(action, "not a regular file. Nothing was created")
         with output_file(path, lambda data: created is not None and created.may_replace(path, data)) as file:
             created = request()

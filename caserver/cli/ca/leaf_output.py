@@ -13,6 +13,7 @@ from caserver.cli.files.out_files import output_file
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import CommandFailed
 from caserver.common.file_marks import FOR_A_CSR, is_marked, mark
+from caserver.common.file_types import is_file
 from caserver.common.files import DRAFT, KEPT, IsOwn, read_regular
 from caserver.common.text import pem
 from caserver.common.text.text_files import read_text
@@ -75,7 +76,7 @@ def _content_checks(cert_out: str, key_out: str, certificate: bytes, *, is_for_c
 
     leaves = [certificate]
     with suppress(OSError):  # the former leaf shows that the former key is its own
-        leaves += [read_regular(Path(cert_out).resolve())] if Path(cert_out).is_file() else []
+        leaves += [read_regular(Path(cert_out).resolve())] if is_file(Path(cert_out)) else []
     was_sent = False
     with suppress(OSError):  # now, because the certificate is replaced first
         was_sent = leaf_files.may_be_sent_key(read_regular(Path(key_out)), Path(cert_out or key_out))
@@ -99,6 +100,6 @@ def _content_checks(cert_out: str, key_out: str, certificate: bytes, *, is_for_c
 def _protect_key(name: str) -> None:
     """Refuse to write a certificate over a file that has a key and no certificate: the flags are probably swapped."""
     with suppress(OSError):  # writing reports it
-        text = read_text(Path(name)) if Path(name).is_file() else ""
+        text = read_text(Path(name)) if is_file(Path(name)) else ""
         if "PRIVATE KEY-----" in text and not pem.has_certificate(text):
             raise CommandFailed(f"-cert-out: {name} holds a private key, which would be lost; name another file")

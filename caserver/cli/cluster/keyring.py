@@ -15,6 +15,7 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
 from caserver.cli.printers.output import complain, format_flag, show, table
 from caserver.cli.printers.results import show_data
+from caserver.common.file_types import exists, is_file
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.pem import certificates
 from caserver.common.text.quoting import printable
@@ -57,8 +58,8 @@ def save_https_ca(out: str, found: Sequence[str], on_replaced: Callable[[str], N
     is_piped = out == STANDARD_OUTPUT
     path = Path(out) if is_piped else Path(out).resolve()
     try:
-        text = read_text(path, may_be_empty=True) if path.is_file() and not is_piped else ""
-        if "PRIVATE KEY" in text or (path.exists() and not (path.is_file() or is_piped)):
+        text = read_text(path, may_be_empty=True) if is_file(path) and not is_piped else ""
+        if "PRIVATE KEY" in text or (exists(path) and not (is_file(path) or is_piped)):
             raise CommandFailed(f'Cannot write -out="{out}": it is not a file with certificates alone')
         present = certificates(text) if text.strip() else []
         others = [each for each in present if not is_of_a_cluster(each)]

@@ -13,6 +13,7 @@ from caserver.cli.files.folder_check_names import FOLDER, OLD_BACKUPS
 from caserver.cli.files.secret_files import Folder, SecretFile, cluster_keys, id_of, new_opener, unopened
 from caserver.cli.frame.flags import CommandFailed
 from caserver.commands import System
+from caserver.common.file_types import exists
 from caserver.common.systems import runs_on
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
@@ -52,7 +53,7 @@ def _checks(api: API, folder: Folder) -> list[Check]:
     problems += _misfits(folder, needed)
     fine = Check(FOLDER, f"the secret in {folder.directory} opens, and fits the cluster")
     checks = [min(problems, key=lambda problem: problem.is_warning, default=fine)]
-    former = _former_problem(opener, folder) if folder.former.path.exists() else None
+    former = _former_problem(opener, folder) if exists(folder.former.path) else None
     if former and not (former.is_warning and problems):
         checks.append(former._replace(name=OLD_BACKUPS))
     return checks

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from caserver.cli.printers.output import complain
+from caserver.common.file_types import is_dir
 from caserver.common.files import IsOwn, replacing
 
 _LINKS_MAX = 40  # as the kernel
@@ -26,7 +27,7 @@ def warn_of_file(text: str) -> None:
 @contextmanager
 def output_file(path: Path, is_own: IsOwn, *, mode: int = 0o600) -> Iterator[BinaryIO]:
     """Open a file that replaces ``path`` when the block ends. /dev/stdout, a device or a pipe gets the output instead."""
-    if path.is_dir() and not path.is_symlink():  # before a command changes anything
+    if is_dir(path) and not path.is_symlink():  # before a command changes anything
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
     if not is_stream(path):
         with replacing(path, mode=mode, is_own=is_own, tell=warn_of_file) as file:

@@ -17,6 +17,7 @@ from caserver.cli.files.init_texts import FORMER, NEXT
 from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import CommandFailed
 from caserver.common.environment import SystemEntropy
+from caserver.common.file_types import exists
 from caserver.common.files import replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import read_text
@@ -146,7 +147,7 @@ class SecretFile:
     def replace(self, lines: Iterable[Secret]) -> None:
         """Store exactly these lines, in one step. The file keeps its owner and mode."""
         path = self.path.resolve()
-        former = path.stat() if path.exists() else None
+        former = path.stat() if exists(path) else None
         with replacing(path, mode=former.st_mode & 0o777 if former else 0o600) as file:
             if former:
                 os.fchown(file.fileno(), former.st_uid, former.st_gid)
@@ -166,7 +167,7 @@ class Folder:
     def at(cls, directory: Path) -> Folder:
         """Find the files, and read the commands beside them; CommandFailed or InvalidConfig."""
         servers = [
-            SecretFile(each, sealing_in(settings) if (settings := each.with_name("agent.hcl")).exists() else None)
+            SecretFile(each, sealing_in(settings) if exists(settings := each.with_name("agent.hcl")) else None)
             for each in sorted(directory.glob("*/cluster_secret"))
         ]
         if not servers:
@@ -181,7 +182,7 @@ class Folder:
 
     def files(self) -> list[SecretFile]:
         """Return the files that exist."""
-        return [*self.servers, *(file for file in (self.next, self.former) if file.path.exists())]
+        return [*self.servers, *(file for file in (self.next, self.former) if exists(file.path))]
 
     def remedy(self, file: SecretFile) -> str:
         """Return how to repair one of the files."""

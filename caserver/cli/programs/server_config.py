@@ -12,6 +12,7 @@ from msgspec import structs
 from caserver.cli.frame.flags import Parsed, UsageError
 from caserver.cli.programs.server_flags import SERVER_FLAGS
 from caserver.common.environment import SystemClock, SystemEntropy
+from caserver.common.file_types import exists
 from caserver.common.text.fields import Fault, FaultyConfig, fold
 from caserver.pki.spiffe import cluster_id_from
 from caserver.server.ca_settings.configuration import in_spelling_of, parse_initial
@@ -81,7 +82,7 @@ def _check_ca(connect: ConnectSettings, *, environ: Mapping[str, str], initializ
         now = SystemClock().now()
         found = initial_root_faults(configuration, now=now, spare_id=spare_id, check_validity=check_expiry)
     for key, name in configuration.settings.files.items():
-        if connect.file_dir is not None and not (connect.file_dir / name).exists():
+        if connect.file_dir is not None and not exists(connect.file_dir / name):
             found.append(Fault(key, f'there is no "{name}" in {connect.file_dir}', "create it on every server"))
     if found:
         spelled = {fold(key): key for key in connect.ca_config}

@@ -41,6 +41,7 @@ from caserver.cli.setup.seal_unit import opening_fault, require_started
 from caserver.client import ConnectionFailed, UnexpectedResponse
 from caserver.client.servers import is_outage
 from caserver.common.environment import SystemEntropy
+from caserver.common.file_types import exists
 from caserver.common.former_sentences.notes import note_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.text.fields import Secret
@@ -159,7 +160,7 @@ class _Change:
         self._methods: Sequence[str] = ()  # whose machine strings name the CA of HTTPS
 
     def run(self) -> None:
-        is_continued = (self._folder / NEXT).exists()
+        is_continued = exists(self._folder / NEXT)
         self._begin(is_continued=is_continued)
         self._note(1)
         self._send(1)
@@ -230,7 +231,7 @@ class _Change:
                 "HTTPS. First run this command with -prepare, and replace the machine strings. Then run it without -prepare"
             )
         file = self._files.next
-        if not file.path.exists():
+        if not exists(file.path):
             file.write([generate_secret(SystemEntropy())])
         self._secret = "\n".join(file.read())
         self._key = _keyring([self._secret], file.path).key_ids[0]
@@ -255,14 +256,14 @@ class _Change:
         every = list(dict.fromkeys(line for _, lines in found for line in lines))
         if number == len(_ROUNDS):
             former = self._files.former
-            kept = former.lines(may_be_empty=True) if former.path.exists() else ()
+            kept = former.lines(may_be_empty=True) if exists(former.path) else ()
             former.replace(with_former(map(Secret, [self._secret, *every]), kept, former.sealing, former.path))
         for file, lines in found:
             file.write(after_round(lines, self._secret, number))
         # A folder may have a secret from before an earlier change, which must not return to the clients.
         listed = [each for each in every if _keyring([each], self._folder).key_ids[0] in self._held]
         pems = HttpsCA(_keyring(after_round(listed, self._secret, number), self._folder)).pems
-        if (authorities := self._folder / "https-ca.pem").exists():
+        if exists(authorities := self._folder / "https-ca.pem"):
             save_https_ca(str(authorities), pems)
         self._api = API(self._parsed, self._environ, cas_of=lambda _: pems)
 

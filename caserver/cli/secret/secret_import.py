@@ -25,6 +25,7 @@ from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
+from caserver.common.file_types import exists
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import checked_path, read_text
@@ -93,9 +94,9 @@ def _store(folder: Folder, secrets: _Secrets, held: Sequence[str]) -> None:
     present = [secrets.plain[key] for key in held]
     planned: list[tuple[SecretFile, Sequence[Secret]]] = [(file, present) for file in folder.servers]
     every = with_former([*present, *secrets.plain.values()], secrets.unopened, None, _UNCHANGED)
-    if len(every) > len(held) or folder.former.path.exists():
+    if len(every) > len(held) or exists(folder.former.path):
         planned.insert(0, (folder.former, every))
-    if folder.next.path.exists():
+    if exists(folder.next.path):
         lines = folder.next.lines()
         planned.append(
             (folder.next, list(map(secrets.plain.get, key_ids(lines, folder.next.path), lines, strict=True)))
@@ -103,7 +104,7 @@ def _store(folder: Folder, secrets: _Secrets, held: Sequence[str]) -> None:
     contents = [(file, to_stored(content, file.sealing, _UNCHANGED)) for file, content in planned]
     if secrets.damaged:
         kept = SecretFile(folder.directory / _DAMAGED)
-        kept.replace([*(kept.lines(may_be_empty=True) if kept.path.exists() else ()), *secrets.damaged])
+        kept.replace([*(kept.lines(may_be_empty=True) if exists(kept.path) else ()), *secrets.damaged])
         complain(f"Warning: moved damaged lines to {kept.path}; delete that file unless an older backup needs them")
     for file, content in contents:
         file.replace(content)

@@ -38,6 +38,7 @@ from caserver.cli.secret.seal_rescue import from_memory
 from caserver.cli.setup.machine import execute, reload_fault
 from caserver.cli.setup.seal_unit import POLL, opening_fault, require_started
 from caserver.commands import System
+from caserver.common.file_types import is_dir
 from caserver.common.settings.sources import gather
 from caserver.common.systems import require
 from caserver.common.text.fields import Secret
@@ -202,7 +203,7 @@ class _Sealer:
         raise CommandFailed(f"{problem}\nThe secret has the ID {id_of(line)}. {_OTHER_KEY}. Or {remedy}")
 
     def _in_memory(self, file: SecretFile, sealing: Sealing) -> Mapping[str, Secret]:
-        if sealing.data_dir is None or not sealing.data_dir.is_dir():
+        if sealing.data_dir is None or not is_dir(sealing.data_dir):
             return {}
         keys = key_ids(file.lines(), file.path)
         timeout = _RELOAD_SECONDS + 3 * len(keys) * sealing.timeout  # a check may be running

@@ -33,6 +33,7 @@ from caserver.cli.setup.init_kubernetes import MANIFEST, manifest
 from caserver.cli.setup.init_report import add_command, conclude_files, report_servers
 from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
+from caserver.common.file_types import exists, is_dir
 from caserver.common.files import replacing
 from caserver.common.text.fields import Fault, FaultyConfig, Secret
 from caserver.common.text.quoting import printable
@@ -210,7 +211,7 @@ def _write(out: Path, files: Mapping[str, str | bytes]) -> list[Path]:
     with ExitStack() as undo:
         for name, text in files.items():
             for directory in reversed((out / name).parents):
-                if not directory.is_dir():
+                if not is_dir(directory):
                     directory.mkdir(0o700 if directory.is_relative_to(out) else 0o777)
                     undo.callback(directory.rmdir)
             descriptor = os.open(out / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644 if name == CA else 0o600)
@@ -318,7 +319,7 @@ def _require_usage(parsed: Parsed) -> None:
 
 
 def _require_empty(out: Path, remedy: str = "") -> None:
-    if out.exists() and {each.name for each in out.iterdir()} - {"lost+found"}:
+    if exists(out) and {each.name for each in out.iterdir()} - {"lost+found"}:
         raise CommandFailed(
             f"-out: {out} is not empty, and init never overwrites; give a new or empty directory{remedy}"
         )

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.files.init_texts import CA, ENV, TOKEN
 from caserver.cli.frame.flags import Parsed
 from caserver.cli.printers.results import ADMIN_SHELL, HERE, conclude, narrate, next_command
+from caserver.common.file_types import exists
 from caserver.server.config.addresses import is_loopback
 from caserver.server.internode.addresses import ServerAddress
 
@@ -22,7 +23,7 @@ def conclude_files(parsed: Parsed, out: Path, written: Sequence[Path], **facts: 
     """Print the JSON of any mode. It names the files with secrets, and never has their content."""
     whole = Path(os.path.realpath(out))
     names = {"AdminEnv": ENV, "CAFile": CA, "TokenFile": TOKEN}
-    files = {key: str(whole / name) if (whole / name).exists() else None for key, name in names.items()}
+    files = {key: str(whole / name) if exists(whole / name) else None for key, name in names.items()}
     conclude(parsed, {"Changed": True, "Directory": str(whole), "Written": sorted(map(str, written)), **files, **facts})
 
 
@@ -42,7 +43,7 @@ def report_servers(
         steps = [f"caserver install {name}    # on {peer.address}" for name, peer in config.peers.items()]
         starts = [next_command(peer.address, f"caserver install {name}") for name, peer in config.peers.items()]
     env = whole / ENV
-    steps += ["\nThen, on this machine:", f". {shlex.quote(str(env))}"] if env.exists() else [f"\nThen, with {ENV}:"]
+    steps += ["\nThen, on this machine:", f". {shlex.quote(str(env))}"] if exists(env) else [f"\nThen, with {ENV}:"]
     narrate(parsed, "\n".join(each if each.startswith("\n") else f"    {each}" for each in (*steps, *commands)))
     servers = [
         {"Name": name, "Address": peer.address, "URL": f"https://{url}", "Folder": str(whole / name)}

@@ -20,6 +20,7 @@ from caserver.cli.setup.flags import (
     SECRET_FLAG,
 )
 from caserver.common.environment import SystemEntropy
+from caserver.common.file_types import is_dir
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.times import format_time
@@ -101,7 +102,7 @@ def lost_cluster(parsed: Parsed, sealing: Sealing | None) -> Origin:
 def _former_lines(parsed: Parsed) -> dict[Secret, Path]:
     """Read the named file, and that of the lost folder: the operator deletes this folder after the restore."""
     sources = [Path(os.path.realpath(name)) for name in parsed.texts("config-file") or [parsed.text(SECRET_FLAG.name)]]
-    folders = [source.parent if source.is_dir() else source.parent.parent for source in sources]
+    folders = [source.parent if is_dir(source) else source.parent.parent for source in sources]
     beside = [folder / FORMER for folder in folders if os.path.isfile(folder / FORMER)]  # noqa: PTH113 - never raises
     named = [Path(name)] if (name := parsed.text(FORMER_FLAG.name)) else []
     lines: dict[Secret, Path] = {}

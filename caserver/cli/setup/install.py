@@ -49,6 +49,7 @@ from caserver.cli.setup.machine import Machine, unit_word
 from caserver.cli.setup.seal_unit import plan_seal
 from caserver.client import ClientError, ClientSettings
 from caserver.client.join_file import read_invitation
+from caserver.common.file_types import exists, is_dir
 from caserver.common.join_string import Invitation, parse_invitation
 from caserver.common.programs import directory_problem, split_command, without_values
 from caserver.common.settings.document import hcl_string, parse_hcl
@@ -100,7 +101,7 @@ def _installed_text(folder: Path, config: AgentConfig) -> str:
             f"{config.data_dir} has data, so this server has run in place. To keep its CA, stop it and move the data to "
             f"{DATA}; otherwise delete the data. Move audit.log and backups out of the folder, too"
         )
-    contents = {each.name for each in folder.iterdir() if not each.is_dir() or any(each.iterdir())}
+    contents = {each.name for each in folder.iterdir() if not is_dir(each) or any(each.iterdir())}
     if further := sorted(contents - {"agent.hcl", "cluster_secret", backup and "data"}):
         remedy = "move them away, such as to /etc/caserver, and name them in agent.hcl by their absolute paths"
         raise CommandFailed(f"{folder} has files that install does not copy: {', '.join(further)}; {remedy}")
@@ -221,7 +222,7 @@ def _install_again(machine: Machine, *, start: bool) -> None:
     """Install the unit for the settings that are on the machine already."""
     # The files are closed to a dry run without root, so this does not read them.
     has_settings = bool(_settings_files(machine))
-    if not (has_settings and machine.at(SECRET).exists()):
+    if not (has_settings and exists(machine.at(SECRET))):
         missing = SECRET if has_settings else f"a file in {CONFIGS}"
         raise CommandFailed(f"this machine lacks {missing}; give the folder that `caserver init` wrote")
     machine.require(*_HIDDEN, systemd=_SYSTEMD_MIN)
@@ -252,7 +253,7 @@ def install_server(
     if folder.resolve() in (machine.at(SETTINGS).resolve(), machine.at(CONFIGS).resolve()):
         _install_again(machine, start=start)
         return
-    if not (folder / "agent.hcl").exists():
+    if not exists(folder / "agent.hcl"):
         raise CommandFailed(f"{folder} has no agent.hcl; give the folder of one server that `caserver init` wrote")
     config = load(Parsed(), {}, [str(folder / "agent.hcl")])
     text = _installed_text(folder, config)
@@ -277,7 +278,7 @@ def install_server(
             machine.outcome.next.append(next_command(ADMIN_SHELL, command))
         machine.tell("When all servers run, check the cluster with: caserver doctor")
         machine.outcome.next.append(next_command(ADMIN_SHELL, "caserver doctor"))
-    if not (machine.dry_run or (folder / "../admin.env").exists()):  # a recovery needs the original
+    if not (machine.dry_run or exists(folder / "../admin.env")):  # a recovery needs the original
         machine.tell(
             f"This copy of the folder holds secrets, and the server does not need it: rm -r {last_argument(folder)}"
         )
@@ -426,7 +427,7 @@ def _invitation(machine: Machine, join_file: str) -> tuple[Invitation, str] | No
     if join_file:
         path = Path(join_file).absolute()
         return read_invitation(path), str(path)
-    if not (machine.dry_run or has_joined(machine.at(STATE)) or machine.at(MACHINE_STRING).exists()):
+    if not (machine.dry_run or has_joined(machine.at(STATE)) or exists(machine.at(MACHINE_STRING))):
         raise UsageError("this host has not joined; give -join-file, from `caserver invite`")
     return None
 
@@ -473,9 +474,9 @@ def _join(machine: Machine, given: Invitation, source: str, settings: Settings) 
 
 
 def _require_certificate(machine: Machine, service: str, directory: str) -> None:
-    if not machine.at(f"{directory}/cert.pem").exists():
+    if not exists(machine.at(f"{directory}/cert.pem")):
         source = (
-            "`caserver hosts` shows this host with" if machine.at(MACHINE_STRING).exists() else "the join token names"
+            "`caserver hosts` shows this host with" if exists(machine.at(MACHINE_STRING)) else "the join token names"
         )
         remedy = f"check that {source} {service}, and read `journalctl -u {machine.unit}`"
         raise CommandFailed(f"{directory} has no certificate yet, and the agent keeps trying; {remedy}")

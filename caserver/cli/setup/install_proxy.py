@@ -7,6 +7,7 @@ import re
 from caserver.cli.files.places import MACHINE_STRING, UNITS
 from caserver.cli.setup.machine import Machine
 from caserver.client.tunnel import was_needed
+from caserver.common.file_types import exists
 from caserver.common.net.proxy import Proxy
 
 
@@ -18,8 +19,8 @@ def plan_proxy(machine: Machine, proxy: Proxy, *, has_machine_string: bool = Fal
     """
     folder = f"{UNITS}/{machine.unit}.service.d"
     variables = f"{folder}/proxy.env"  # every user can read Environment= of a unit, and so its password
-    joins_itself = has_machine_string or machine.at(MACHINE_STRING).exists()
-    if not (proxy.url and (joins_itself or was_needed() or machine.at(variables).exists())):
+    joins_itself = has_machine_string or exists(machine.at(MACHINE_STRING))
+    if not (proxy.url and (joins_itself or was_needed() or exists(machine.at(variables)))):
         return
     text = f"HTTPS_PROXY={_quoted(proxy.url)}\nNO_PROXY={_quoted(proxy.no_proxy)}\n"
     machine.file(

@@ -19,6 +19,7 @@ from caserver.cli.manual.help import SHIPPED
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import HERE, conclude, narrate, next_command
 from caserver.cli.printers.streams import flush
+from caserver.common.file_types import exists, is_dir
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -131,7 +132,7 @@ class Machine:
 
     def has_systemd(self) -> bool:
         """Whether systemd runs the machine."""
-        return self.at("/run/systemd/system").is_dir()
+        return is_dir(self.at("/run/systemd/system"))
 
     def require_root(self) -> None:
         """Refuse another user than root, except for a dry run."""
@@ -179,7 +180,7 @@ class Machine:
 
     def directory(self, path: str, mode: int = 0o755, owner: str = "") -> None:
         """Plan a directory and its parents, unless they exist."""
-        if not os.path.isdir(self.at(path)):  # noqa: PTH112 - Path raises below a closed directory
+        if not os.path.isdir(self.at(path)):  # noqa: PTH112 - may be closed
             make = partial(self.at(path).mkdir, mode, parents=True, exist_ok=True)
             self.plan(f"create {path} ({mode:04o})", make, self.outcome.written, path)
             if owner:
@@ -195,7 +196,7 @@ class Machine:
 
     def edit(self, path: str, text: str, *, shown: str) -> None:
         """Plan a text that contains the former one. The file keeps its mode, and a link to it stays."""
-        if not self.at(path).exists():
+        if not exists(self.at(path)):
             self.file(path, text, shown=shown)
             return
         real = PurePath("/", self.at(path).resolve().relative_to(self.root.resolve()))
@@ -268,7 +269,7 @@ class Machine:
     def apply(self, *, restart: bool, force: bool = False, start: bool = True) -> None:
         """Take all steps, and start the unit. ``restart``: also if it runs, and its files have changed or ``force`` is set."""
         pending = self.at(f"/run/{self.unit}.installing")  # an interrupted run wrote files that systemd has not read
-        changed = bool(self.steps) or pending.exists()
+        changed = bool(self.steps) or exists(pending)
         enabled, active = self._unit_state()
         if changed:
             self.command("systemctl", "daemon-reload")

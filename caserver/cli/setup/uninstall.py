@@ -18,6 +18,7 @@ from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.results import ADMIN_SHELL, next_command
 from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
+from caserver.common.file_types import is_dir, is_file
 from caserver.common.files import DRAFT, KEPT
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
@@ -138,7 +139,7 @@ def _foreign(machine: Machine, path: str) -> list[str]:
     if place.is_symlink():
         return []
     entries = {f"{path}/{each.name}": each for each in sorted(place.glob("*"))}
-    if PurePath(path).parent == PurePath(places.RUNTIME) and place.is_file():
+    if PurePath(path).parent == PurePath(places.RUNTIME) and is_file(place):
         entries = {path: place}
     return [
         name
@@ -151,7 +152,7 @@ def _delete(place: Path, but: Collection[Path] = ()) -> None:
     if but:
         for each in set(place.iterdir()).difference(but):
             _delete(each)
-    elif place.is_dir() and not place.is_symlink():
+    elif is_dir(place) and not place.is_symlink():
         shutil.rmtree(place)
     else:
         place.unlink(missing_ok=True)
@@ -248,7 +249,7 @@ def _tidy(machine: Machine, parts: Sequence[Part]) -> None:
         machine.execute(["systemctl", "reset-failed", part.unit])  # fails if systemd has forgotten the unit
     for path in (places.SETTINGS, places.RUNTIME):
         each = machine.at(path)
-        if each.is_dir() and not each.is_symlink() and not os.path.ismount(each) and not any(each.iterdir()):
+        if is_dir(each) and not each.is_symlink() and not os.path.ismount(each) and not any(each.iterdir()):
             each.rmdir()
             machine.outcome.removed.append(path)
             machine.outcome.is_changed = True

@@ -13,6 +13,7 @@ from caserver.cli.frame.failures import worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.cli.printers.output import complain, show
 from caserver.cli.programs.server_config import load
+from caserver.common.file_types import is_dir
 from caserver.common.files import replacing
 from caserver.errors import Corrupt
 from caserver.server.config.acl_settings import ACLSettings
@@ -86,7 +87,7 @@ def stopped_server(parsed: Parsed, environ: Mapping[str, str]) -> tuple[AgentCon
         raise UsageError("-config-file is missing: give the configuration of the stopped server")
     config = load(parsed, environ)
     directory = config.data_dir
-    if directory is None or not directory.is_dir():
+    if directory is None or not is_dir(directory):
         raise CommandFailed(f"{directory} is not a directory: give the data_dir of the stopped server")
     return config, directory
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.file_types import is_file
 from caserver.common.settings.document import SUFFIXES
 from caserver.common.text.forms import decode
 from caserver.common.text.quoting import first_few, printable
@@ -97,7 +98,7 @@ def _files_below(directory: Path, known: Collection[str]) -> Iterator[Path]:
 def _text(file: Path, limit: int) -> str | None:
     """Return the beginning of a file in lower case; None if it cannot be read."""
     with suppress(OSError):
-        if file.is_file():  # a pipe would block
+        if is_file(file):  # a pipe would block
             with file.open("rb") as source:
                 return decode(source.read(limit)).lower()
     return None

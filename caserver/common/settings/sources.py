@@ -19,6 +19,7 @@ from pathlib import Path
 
 from msgspec import Struct, field
 
+from caserver.common.file_types import is_dir, is_file
 from caserver.common.settings import document
 from caserver.common.settings.document import DIRECTORY, KeyPath, begins_with_directory
 from caserver.common.settings.paths import closed_directory
@@ -200,11 +201,11 @@ def files_in(paths: Sequence[str], settings: Settings, file_format: str | None =
     directories: list[Path] = []
     for name in paths:
         path = Path(name)
-        if closed_directory(path) or not path.is_dir():
+        if closed_directory(path) or not is_dir(path):
             found.append(path)
             continue
         try:
-            files = sorted(each for each in path.iterdir() if each.is_file())
+            files = sorted(each for each in path.iterdir() if is_file(each))
         except OSError as exc:
             settings.faults.append(Fault(name, f"cannot be listed ({os.strerror(exc.errno or 0)})", "check the path"))
             settings.incomplete = True

@@ -17,6 +17,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, NoReturn
 
+from caserver.common.file_types import is_file
 from caserver.common.text import forms, pem
 from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
@@ -186,7 +187,7 @@ def read_key(path: Path) -> Secret:
 def read_directory(directory: Path) -> str:
     """Return the certificates of all files in a directory that have some; Unreadable."""
     try:
-        files = sorted(each for each in directory.iterdir() if each.is_file())
+        files = sorted(each for each in directory.iterdir() if is_file(each))
     except OSError as exc:
         _refuse(directory, exc)
     return "".join(map(_certificates_if_any, files))

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
 
 from caserver.client.foreign_files import FEDERATED, NO_ROOT, foreign_files
 from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
+from caserver.common.file_types import is_dir
 from caserver.common.files import make_room, read_regular, set_aside
 from caserver.common.text.fields import Secret
 from caserver.host.workload.ownership import (
@@ -193,7 +194,7 @@ def _link_names(top: int, wanted: Collection[str], bundle: TrustBundle, former: 
 def _free(top: int, name: str) -> None:
     """Set aside whatever has a name that the agent needs."""
     path = _at(top) / name
-    set_aside(path) if path.is_dir() else make_room(path, lambda _: False)
+    set_aside(path) if is_dir(path) else make_room(path, lambda _: False)
 
 
 def _at(descriptor: int) -> Path:

@@ -36,6 +36,7 @@ from caserver.client.server_order import random_start
 from caserver.client.servers import Servers
 from caserver.client.state_file import read_state
 from caserver.common.environment import epoch_seconds
+from caserver.common.file_types import exists
 from caserver.common.files import read_regular, replacing
 from caserver.common.join_string import NEW_ONE, Invitation, JoinString, MachineString
 from caserver.common.joining_again import invitation
@@ -310,7 +311,7 @@ def _refuse_namesake(source: str, state_file: Path, roots: Answer) -> None:
 def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: Answer) -> Joined:
     """Return the key that the servers have accepted for the join string, and their answer."""
     proofs = Proofs(partial(ca.call, anonymous=True), ca.runtime.clock)
-    new_directories = [each for each in (state_dir, *state_dir.parents) if not each.exists()]  # for the pending key
+    new_directories = [each for each in (state_dir, *state_dir.parents) if not exists(each)]  # for the pending key
     key_file, secret = state_dir / KEY_FILE, given.secret.reveal()
     now = theirs = epoch_seconds(ca.runtime.clock)
     with suppress(ValueError):

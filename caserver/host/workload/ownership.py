@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from caserver.client.foreign_files import FEDERATED, NO_ROOT
 from caserver.client.leaf import Leaf, TrustBundle, read_leaf
 from caserver.client.leaf_files import chain_in, has_only_roots, is_copy, is_for_csr, is_leaf_file, may_be_sent_key
+from caserver.common.file_types import is_dir
 from caserver.common.files import read_regular
 from caserver.common.key_types import MLDSAPrivateKey
 from caserver.common.text.fields import Secret
@@ -108,7 +109,7 @@ def written_files(
     ``bundles`` are in the newest version, so a copy of their roots is no loss.
     """
     entries = {each.name for each in version.iterdir()}
-    if FEDERATED in entries and not (version / FEDERATED).is_symlink() and (version / FEDERATED).is_dir():
+    if FEDERATED in entries and not (version / FEDERATED).is_symlink() and is_dir(version / FEDERATED):
         entries = (entries - {FEDERATED}) | {f"{FEDERATED}/{each.name}" for each in (version / FEDERATED).iterdir()}
     partners = sorted(
         (each for each in entries if re.fullmatch(rf"{FEDERATED}/.+\.pem", each)), key=lambda each: each[:-4]

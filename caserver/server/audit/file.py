@@ -16,6 +16,7 @@ from pathlib import Path
 
 from caserver.common.environment import Clock
 from caserver.common.file_remedies import UnusableFile, write_problem, write_remedy
+from caserver.common.file_types import is_dir, is_file
 from caserver.remedies import Remedy, outside
 from caserver.server.audit.chain import OPENED, End, parse, record, sealed
 from caserver.server.config.audit_settings import STDOUT
@@ -61,7 +62,7 @@ class AuditFile:
         if self._path is None:
             self._descriptor, self._unannounced, self._end = os.dup(1), b"", self._end or End()
             return
-        if not self._path.parent.is_dir():
+        if not is_dir(self._path.parent):
             remedy = outside(f"create the directory {self._path.parent} for the user of the server")
             raise UnusableFile(errno.ENOENT, "this directory does not exist", self._path.parent, remedy)
         self._descriptor = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, _MODE)
@@ -155,7 +156,7 @@ def _last_line(descriptor: int) -> tuple[End | None, bytes]:
 
 def _end_of_rotated(path: Path) -> End | None:
     """Return the end of the chain in the file that was rotated last, for a new file without lines."""
-    rotated = [each for each in path.parent.glob(f"{glob.escape(path.name)}?*") if each.is_file()]
+    rotated = [each for each in path.parent.glob(f"{glob.escape(path.name)}?*") if is_file(each)]
     if not rotated:
         return None
     with max(rotated, key=lambda each: each.stat().st_mtime_ns).open("rb") as file:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from caserver.common.file_types import exists, is_dir
 from caserver.common.net.host_port import host_port
 from caserver.common.settings import sources
 from caserver.common.settings.log_settings import read_log_level
@@ -297,7 +298,7 @@ def _data_dir(reader: ConfigReader, top: Fields) -> Path | None:
             top.fault("data_dir", "missing", 'give this server its own directory, data_dir = "/var/lib/caserver"')
         return None
     path = Path(text)
-    if may_reach(top, "data_dir", path) and path.exists() and not path.is_dir():
+    if may_reach(top, "data_dir", path) and exists(path) and not is_dir(path):
         top.fault("data_dir", f"{path} is not a directory", "give this server its own directory")
     return path
 
@@ -345,7 +346,7 @@ def _file_dir(fields: Fields) -> Path | None:
     path = Path(text)
     if not path.is_absolute():
         fields.fault("file_dir", f'"{text}" is not absolute', 'name a directory, file_dir = "/etc/caserver/vault"')
-    elif may_reach(fields, "file_dir", path / "file") and not path.is_dir():
+    elif may_reach(fields, "file_dir", path / "file") and not is_dir(path):
         fields.fault("file_dir", f"{path} is not a directory", "create it, or remove file_dir")
     return path
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.file_types import is_dir, is_file
 from caserver.common.settings.paths import may_reach
 from caserver.common.text.fields import FaultyConfig, Fields
 from caserver.common.text.text_files import path_setting
@@ -99,8 +100,8 @@ def read_tls(reader: ConfigReader, top: Fields, check_tls: CheckTLS | None) -> T
 
 def _paths(layers: _Layers) -> tuple[Path | None, ...]:
     """Return ``cert_file``, ``key_file``, ``ca_file`` and ``ca_path``."""
-    files = [_path(layers.of(each), each, Path.is_file, "file") for each in ("cert_file", "key_file", "ca_file")]
-    return *files, _path(layers.of("ca_path"), "ca_path", Path.is_dir, "directory")
+    files = [_path(layers.of(each), each, is_file, "file") for each in ("cert_file", "key_file", "ca_file")]
+    return *files, _path(layers.of("ca_path"), "ca_path", is_dir, "directory")
 
 
 def _verifying_keys(layers: _Layers) -> list[str]:

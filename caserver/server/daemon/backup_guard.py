@@ -20,6 +20,7 @@ import structlog
 
 from caserver.common.awaiting import first, within
 from caserver.common.environment import Clock, Workers
+from caserver.common.file_types import exists
 from caserver.common.files import replacing
 from caserver.errors import CaserverError, Corrupt, NotLeader, Unavailable
 from caserver.server.acl.permissions import Caller
@@ -98,10 +99,10 @@ def _warning_of(path: Path) -> Iterator[None]:
 
 def _is_founding(config: AgentConfig, data_dir: Path) -> bool:
     marker = marker_hint(data_dir)
-    if not marker and any((data_dir / name).exists() for name in DATA_FILES):
+    if not marker and any(exists(data_dir / name) for name in DATA_FILES):
         return False  # ``DataDir.open`` reports the damage
     joins = config.rejoin or config.join_existing or marker.get("rejoining")
-    return not (marker.get("cluster_id") or joins or (data_dir / FIRST_STATE).exists())
+    return not (marker.get("cluster_id") or joins or exists(data_dir / FIRST_STATE))
 
 
 def refuse_used_folder(state: CAState, backups: OwnBackups, keys: SnapshotKeys) -> None:
@@ -128,7 +129,7 @@ def since_beginning(data_dir: Path | None, backups: OwnBackups) -> OwnBackups:
         with replacing(note) as file:
             file.writelines(f"{each.path.name}\n".encode() for each in backups.values())
         return {}
-    earlier = note.read_bytes().split() if note.exists() else []
+    earlier = note.read_bytes().split() if exists(note) else []
     return {ca: each for ca, each in backups.items() if each.path.name.encode() not in earlier}
 
 

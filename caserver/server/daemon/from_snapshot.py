@@ -16,6 +16,7 @@ from pathlib import Path
 import structlog
 
 from caserver.common.environment import Entropy
+from caserver.common.file_types import exists
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidArchive, InvalidConfig
 from caserver.remedies import outside
@@ -53,7 +54,7 @@ def begin_from_folder(config: AgentConfig, backups: OwnBackups, entropy: Entropy
 
     The file is removed, so that it serves only one start.
     """
-    if config.data_dir is None or not (file := config.data_dir / FIRST_STATE).exists():
+    if config.data_dir is None or not exists(file := config.data_dir / FIRST_STATE):
         return None
     fields = begin_from_snapshot(config, file, entropy, backups)
     file.unlink()

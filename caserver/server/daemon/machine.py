@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from caserver.common.awaiting import within
 from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.file_types import exists
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import Conflict, InvalidConfig
 from caserver.remedies import outside
@@ -56,7 +57,7 @@ RaftLog = RaftThread[Command, CAState, Result]
 
 def refuse_second_start(config: AgentConfig) -> None:
     """Raise Conflict if this server runs already. Call it first: its files and ports are in use then, and would get the blame."""
-    if config.data_dir is None or not (config.data_dir / LOCK_FILE).exists():
+    if config.data_dir is None or not exists(config.data_dir / LOCK_FILE):
         return
     with closing(PosixDisk(config.data_dir)) as disk:
         try:

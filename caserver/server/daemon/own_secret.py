@@ -11,6 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from caserver.common.environment import Entropy
+from caserver.common.file_types import exists
 from caserver.common.text.text_files import decode
 from caserver.errors import Corrupt
 from caserver.server.config.agent_config import AgentConfig
@@ -63,7 +64,7 @@ def _read(data_dir: Path) -> bytes | None:
 
 
 def _make(data_dir: Path, disk: PosixDisk, entropy: Entropy) -> bytes:
-    data = sorted(name for name in DATA_FILES if (data_dir / name).exists())
+    data = sorted(name for name in DATA_FILES if exists(data_dir / name))
     if data:
         raise Corrupt(
             f"{data_dir / SECRET_FILE} is missing, but {data_dir} contains {', '.join(data)}, which only this secret "

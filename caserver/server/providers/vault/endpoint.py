@@ -11,6 +11,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.file_types import exists
 from caserver.common.text.fields import Fault, Secret, fault_text
 from caserver.errors import InvalidConfig
 from caserver.remedies import outside
@@ -136,7 +137,7 @@ class _Files:
         found = (directory / name).resolve()
         if not found.is_relative_to(directory):
             self._faults.append(Fault(key, f'"{name}" is outside file_dir', "use the name of a file in file_dir"))
-        elif not found.exists():
+        elif not exists(found):
             remedy = f"copy {name} to {self._directory} on every server"
             self._faults.append(Fault(key, f'"{name}" does not exist on this server', remedy))
         return directory / name  # not resolved: Kubernetes replaces the links when a secret changes

@@ -19,6 +19,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.file_types import exists
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
 _DIRECTORY_MODE = 0o700
@@ -227,7 +228,7 @@ def replace_file(directory: Path, name: str, data: bytes) -> None:
 
 
 def _make_directory(directory: Path) -> None:
-    missing = [each for each in (directory, *directory.parents) if not each.exists()]
+    missing = [each for each in (directory, *directory.parents) if not exists(each)]
     directory.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
     for each in missing:
         with suppress(PermissionError):  # this user may write to the parent but not read it

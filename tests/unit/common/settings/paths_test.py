@@ -47,3 +47,11 @@ def test_a_directory_that_may_not_be_entered_is_named(closed: Path) -> None:
         f"{inside}/agent.hcl: cannot be read (Permission denied); check the path and its permissions",
         *(f"flag: {key}: {problem}; {remedy}" for key in ("connect.file_dir", "cert_file", "key_file", "data_dir")),
     ]
+
+
+def test_a_link_into_a_closed_directory_is_not_skipped(closed: Path) -> None:
+    with tempfile.TemporaryDirectory() as name:
+        Path(name, "acl.hcl").symlink_to(closed / "inside/acl.hcl")
+
+        with pytest.raises(InvalidConfig, match="Permission denied"):
+            AgentConfig.load([name], flags={"data_dir": f"{name}/data"}, environ={}, hostname="host")
