@@ -89,9 +89,17 @@ class CAKeys:
         return self.configuration(held.stored).settings if held and held.stored.provider == provider else None
 
     def would_leak(self, former: CAConfiguration, present: ProviderSettings | None) -> bool:
-        """Return whether a former configuration names a file whose credential now belongs to another address."""
+        """Return whether a former configuration names a file whose credential now belongs to another address.
+
+        The ``present`` settings decide before this server's own file, which may be outdated.
+        """
         users = (present, self.providers[former.provider].own_settings) if former.settings.credential_files else ()
-        return former.settings.would_leak(each for each in users if each is not None)
+        return former.settings.would_leak([each for each in users if each is not None])
+
+    def is_given_back(self, former: CAConfiguration) -> bool:
+        """Return whether this server's own file names all files of a former configuration's credentials for its address."""
+        own, settings = self.providers[former.provider].own_settings, former.settings
+        return own is not None and settings.credential_files <= own.credential_files and not settings.would_leak([own])
 
     def sealed(self, configuration: CAConfiguration, entropy: Entropy) -> StoredConfiguration:
         """Return the stored form of a configuration."""

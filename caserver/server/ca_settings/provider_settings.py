@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from typing import ClassVar, Self
 
 from msgspec import Struct
@@ -70,6 +70,6 @@ class ProviderSettings(Struct, frozen=True):
         """The names among ``files`` whose content is sent to the provider."""
         return frozenset()
 
-    def would_leak(self, users: Iterable[Self]) -> bool:
-        """Return whether these settings read a credential from a file that the ``users`` name only for other addresses."""
+    def would_leak(self, users: Sequence[Self]) -> bool:
+        """Return whether these settings read a credential from a file whose first user names another address."""
         return False

@@ -299,3 +299,23 @@ async def test_a_token_file_never_returns_to_weaker_settings_of_tls(vault):
     vault.balancer.own_answer = lambda path: refusals.pop() if refusals and "/sign/" in path else None
 
     assert (await plan(vault))[0] == {("setting", "TLSSkipVerify", "stays away")}
+
+
+async def test_an_outdated_file_of_a_server_sends_no_token_to_the_former_vault(vault, moved):
+    vault.name_file_for(vault.balancer.address)
+
+    code, _ = await vault.place.type(["restore", "-dry-run", "b.snap"])
+    await vault.place.wait(400)
+
+    assert (code, vault.balancer.tokens & moved) == (1, set())
+
+
+async def test_a_restore_keeps_a_given_token_if_the_file_now_serves_another_address(vault, other):
+    await vault.place.run("caserver config set Token= TokenFile=token")
+    await vault.place.run("caserver backup b.snap")
+    await vault.place.run("caserver config set TokenFile= Token=@present")
+    vault.name_file_for(other.address)
+
+    assert ("setting", "TokenFile", "stays away") in (await plan(vault))[0]
+    await vault.place.run("caserver restore b.snap")
+    await require_healthy(vault)

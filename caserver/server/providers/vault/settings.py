@@ -8,7 +8,7 @@ token to an address from the configuration. Files are only named here. Each serv
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from enum import StrEnum
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -210,10 +210,10 @@ class VaultConfiguration(ProviderSettings, frozen=True):
         """The files of the token and of the login."""
         return frozenset(name for key, name in self.files.items() if is_credential(key))
 
-    def would_leak(self, users: Iterable[VaultConfiguration]) -> bool:
+    def would_leak(self, users: Sequence[VaultConfiguration]) -> bool:
         """Return whether a file of these settings now has a credential for another address."""
-        named = {(name, each.address) for each in users for name in each.credential_files}
-        return any(name in self.credential_files and (name, self.address) not in named for name, _ in named)
+        homes = {name: each.address for each in reversed(users) for name in each.credential_files}
+        return any(homes.get(name, self.address) != self.address for name in self.credential_files)
 
     def _with_connection_of(self, other: VaultConfiguration) -> VaultConfiguration:
         return replace(
