@@ -113,6 +113,7 @@ ROOMS = {
         "key_types",
         "problems",
         "text",
+        "file_types",
         "answers",
     ),
 }

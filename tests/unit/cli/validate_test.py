@@ -162,7 +162,7 @@ def warnings(tmp_path, capsys, monkeypatch):
         ({"a.hcl": SERVER, "b.json": {"data_dir": "${dir}/${dir}"}}, 'b.json:1: data_dir: "$..."'),
         ({"a.hcl": WORKLOAD.replace('"web"', '"{{name}}"')}, 'a.hcl:2: "{{name}}"'),
         ({"a.hcl": WORKLOAD.replace("/web", "/$SECRET")}, 'a.hcl:3: workload.web.directory: "$..."'),
-        ({"a.hcl": SIGNER, "b.json": {"token_file": "$(POD)"}}, 'b.json:1: token_file: "$(POD)"'),
+        ({"a.hcl": SIGNER, "b.json": {"token_file": "/$(POD)"}}, 'b.json:1: token_file: "$..."'),
     ],
 )
 def test_a_placeholder_in_the_file_of_a_program_causes_a_warning(warnings, files, start):
