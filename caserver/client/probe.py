@@ -18,6 +18,7 @@ from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import uses_mldsa
+from caserver.pki.key_algorithm import mldsa_bits
 from caserver.pki.tls import certificate_requests, presented_chain, probing_context
 
 _TIMEOUT = 5.0  # seconds to connect, and for the handshake
@@ -68,6 +69,8 @@ class Probe:
 
         ValueError for an invalid host or name, and UnusableIdentity.
         """
+        if key is not None and not _can_sign_with(key):
+            raise UnusableIdentity("this OpenSSL has no ML-DSA")
         try:
             has_mldsa = key is not None and _has_mldsa(chain_pem)
             context = probing_context(chain_pem, key, is_any_signature=has_mldsa)
@@ -185,6 +188,15 @@ def _despite_stale_error(step: Callable[[], object]) -> object:
         if getattr(exc, "library", "") != "EVP":
             raise
     return step()
+
+
+def _can_sign_with(key: Secret) -> bool:
+    """An OpenSSL whose settings exclude ML-DSA loads such a key, and then fails as if the program had refused it."""
+    if not mldsa_bits(key):
+        return True
+    from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most meshes have no ML-DSA
+
+    return has_mldsa()
 
 
 def _has_mldsa(chain_pem: str) -> bool:

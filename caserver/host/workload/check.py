@@ -356,8 +356,6 @@ class Check:
         ``proven`` is an earlier look that found this identity. It saves handshakes that the program would log as refused.
         """
         leaf = given.leaf
-        if problem := library_problem(leaf):
-            return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY)
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
         try:
             found = self._find(leaf, leaf.chain_pem, leaf.key)
@@ -382,7 +380,10 @@ class Check:
                 else:
                     own = _loaded(leaf.chain), leaf.key
                     has_roots = peer_roots.verifies_with(roots, gone, own, earlier, accepts)
-        except (OSError, ValueError, UnusableIdentity) as exc:
+        except UnusableIdentity as exc:
+            problem = library_problem(leaf)
+            return _Sight(error=problem, failure=Obstacle.OLD_LIBRARY) if problem else _Sight(error=str(exc))
+        except (OSError, ValueError) as exc:
             return _Sight(error=str(exc))
         return _Sight(
             chain,
