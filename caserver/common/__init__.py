@@ -14,6 +14,7 @@ Nothing here decides trust.
   ``pod_times``: the lifetimes and renewal of a pod's leaf.
 * ``files``: writes atomically, and sets foreign files aside. ``file_marks``: marks our own.
   ``memory_file``: files without a disk. ``file_remedies``: the remedy for each error of a write.
+  ``file_types``: says what is at a path.
 * ``programs``: parses a command of the operator. ``command_output``: runs it within limits.
   ``systems``: refuses a wrong operating system.
 * ``environment``: the clock and randomness. ``workers``: threads. ``lane``: their share for slow work.

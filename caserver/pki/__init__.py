@@ -28,7 +28,8 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
   ``leaf_proof``: how a host that a restore has lost proves the keys of its leaves.
 * ``spiffe_bundle``: reads the bundle of a partner. ``omitted_roots``: names the roots that ours lacks.
 * ``partner_string``: the word that partners exchange. ``bundle_list``: the bundles that hosts get beside the roots.
-* ``outline``: a few facts of a certificate for display. ``der``: splits DER.
+* ``outline``: a few facts of a certificate for display. ``der``: splits and joins DER.
+  ``extension_lists``: reads extensions as earlier releases did.
 
 This wing may import ``common`` and ``errors``.
 """

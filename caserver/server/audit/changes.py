@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from enum import Enum, auto
-from os.path import commonprefix
+from itertools import takewhile
 from typing import Any, assert_never, get_args
 
 import structlog
@@ -434,6 +434,7 @@ def _shown(value: object, other: object) -> object:
         own = tuple(each for each in value if str(each) not in common)
         return (*own, f"{len(value) - len(own)} unchanged") if len(own) < len(value) else value
     if isinstance(value, str) and isinstance(other, str) and max(len(value), len(other)) > _LONG_TEXT:
-        same = commonprefix((value, other)).count("\n")  # noqa: RUF071 - these are no paths
+        pairs = zip(value.split("\n")[:-1], other.split("\n")[:-1], strict=False)
+        same = len(list(takewhile(lambda pair: pair[0] == pair[1], pairs)))
         return f"{same} lines unchanged\n" + value.split("\n", same)[-1] if same else value
     return value

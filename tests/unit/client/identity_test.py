@@ -268,6 +268,7 @@ def test_a_withdrawn_identity_ends_new_connections() -> None:
         shake(shop, web)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_forked_process_must_make_its_own_identity() -> None:
     """Otherwise a server that forks workers would fail days later, when the certificate expires."""
     identity = Identity("web", source=Published(leaf("web")))
