@@ -96,11 +96,6 @@ class CAKeys:
         users = (present, self.providers[former.provider].own_settings) if former.settings.credential_files else ()
         return former.settings.would_leak([each for each in users if each is not None])
 
-    def is_given_back(self, former: CAConfiguration) -> bool:
-        """Return whether this server's own file names all files of a former configuration's credentials for its address."""
-        own, settings = self.providers[former.provider].own_settings, former.settings
-        return own is not None and settings.credential_files <= own.credential_files and not settings.would_leak([own])
-
     def sealed(self, configuration: CAConfiguration, entropy: Entropy) -> StoredConfiguration:
         """Return the stored form of a configuration."""
         return seal(configuration, self._configuration_seals, entropy.bytes(NONCE_BYTES))

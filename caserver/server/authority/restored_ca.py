@@ -20,11 +20,13 @@ from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.plan_texts import name_warnings
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
 from caserver.server.ca_settings.comparison import SettingChange, changes
-from caserver.server.ca_settings.configuration import CAConfiguration, with_connection_of
+from caserver.server.ca_settings.configuration import with_connection_of
 from caserver.server.ca_settings.provider_settings import ProviderSettings
 from caserver.server.providers.ports import TrialResult
 from caserver.server.state.stored.model import CAState, Configuration
 from caserver.server.state.views.restore_report import Difference, RestoreReport
+
+_FREE_THE_FILE = "if the present Vault is lost, restore into a new cluster; otherwise let the CA use a credential that is not in that file"
 
 
 class RestoredCA:
@@ -40,7 +42,7 @@ class RestoredCA:
         It is the first candidate that signs a trial leaf. If none does, it is the first one, with a warning.
         InvalidArchive if the backup's provider could sign only by sending a credential to the wrong address.
         """
-        candidates, would_leak = await self._candidates(before, after.configuration)
+        candidates, would_leak = self._candidates(before, after.configuration)
         tried = []
         for configuration in candidates:
             state = replace(after, configuration=configuration)
@@ -48,14 +50,12 @@ class RestoredCA:
             if not tried[-1][1].failure:
                 break
         if would_leak and after.configuration and all(result.failure for _, result in tried):
-            raise self._refusal(after.configuration, [result for _, result in tried])
+            raise self._refusal(before, after.configuration, [result for _, result in tried])
         state, result = tried[0] if tried[-1][1].failure else tried[-1]
         kept = tuple(self._kept(after.configuration, state.configuration))
         return state.configuration, RestoreReport(kept, tuple(_signing_warnings(before, state, result)))
 
-    async def _candidates(
-        self, cluster: CAState, saved: Configuration | None
-    ) -> tuple[list[Configuration | None], bool]:
+    def _candidates(self, cluster: CAState, saved: Configuration | None) -> tuple[list[Configuration | None], bool]:
         """Return the configurations to try, and whether that of the backup would leak a credential.
 
         The present credentials come first for the same address and paths, because the former ones are usually revoked.
@@ -68,7 +68,7 @@ class RestoredCA:
         if saved is None or former is None:
             return [saved], False
         old = former.settings
-        if self._keys.would_leak(former, new) and not await self._has_its_files_back(cluster, former):
+        if self._keys.would_leak(former, new):
             wanted = new and (old.at_address_of(new) or old.with_credentials_of(new))
             return self._connected(saved, cluster, wanted), True
         if new is None or old.place != new.place or old.with_credentials_of(new) is None:
@@ -76,10 +76,6 @@ class RestoredCA:
         # A credential that both use must not travel with the former settings of TLS.
         has_own = bool(old.secrets or old.credential_files) and not old.credential_files & new.credential_files
         return [*self._connected(saved, cluster, new), *([saved] if has_own else [])], False
-
-    async def _has_its_files_back(self, cluster: CAState, former: CAConfiguration) -> bool:
-        """Return whether the operator has followed the remedy. While the CA signs with the files, this server's word is outdated."""
-        return self._keys.is_given_back(former) and bool((await self._trials.try_state(cluster)).failure)
 
     def _connected(
         self, saved: Configuration, cluster: CAState, wanted: ProviderSettings | None
@@ -94,15 +90,17 @@ class RestoredCA:
             replace(saved, stored=with_connection_of(saved.stored, present, self._keys.providers, apart_from=paths))
         ]
 
-    def _refusal(self, saved: Configuration, results: list[TrialResult]) -> InvalidArchive:
+    def _refusal(self, cluster: CAState, saved: Configuration, results: list[TrialResult]) -> InvalidArchive:
         settings = self._keys.configuration(saved.stored).settings
+        present = self._keys.settings_in_force(cluster, saved.stored.provider)
         files, address = ", ".join(sorted(settings.credential_files)), settings.values["Address"] or "VAULT_ADDR"
         causes = "".join(f", and there its CA cannot sign ({Fault.of('', each.failure).reason})" for each in results)
         remedy = outside(
-            f"{'if that is an outage, repeat the restore after it; otherwise, ' if results else ''}"
             f"on every server, put the credential for {address} into that file, name the file with that address in "
             "ca_config, and restart the server"
         )
+        if present and settings.would_leak([present]):
+            remedy = outside(_FREE_THE_FILE).then(remedy)
         return InvalidArchive(
             f"nothing was restored: the backup would send the file {files} to {address}, but the servers now use that "
             f"file for another address{causes}"

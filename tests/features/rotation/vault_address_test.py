@@ -284,6 +284,9 @@ async def test_a_restore_from_the_former_vault_is_refused_until_the_files_are_ba
         assert (code, f"put the credential for {vault.balancer.address}" in text) == (1, True), text
     assert not vault.balancer.tokens & moved
 
+    assert ("a credential that is not in that file" in " ".join(text.split())) == (later != "Provider=consul")
+    if later != "Provider=consul":
+        await vault.place.run(f"caserver config set TokenFile= Token=@{vault.token_file(next(iter(PEERS)))}")
     for name in PEERS:
         vault.write_token(vault.token_file(name))
     vault.name_file_for(vault.balancer.address)
@@ -308,6 +311,16 @@ async def test_an_outdated_file_of_a_server_sends_no_token_to_the_former_vault(v
     await vault.place.wait(400)
 
     assert (code, vault.balancer.tokens & moved) == (1, set())
+
+
+async def test_an_outage_does_not_let_an_outdated_file_decide(vault, other):
+    tokens = await move_token_files(vault, vault, other.address)
+    vault.name_file_for(vault.balancer.address)
+    lose(other)
+
+    code, _ = await vault.place.type(["restore", "-dry-run", "b.snap"])
+
+    assert (code, vault.balancer.tokens & tokens) == (1, set())
 
 
 async def test_a_restore_keeps_a_given_token_if_the_file_now_serves_another_address(vault, other):
