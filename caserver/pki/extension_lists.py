@@ -9,7 +9,7 @@ from caserver.pki.der import SEQUENCE, element, sequence
 
 _EXTENSIONS = 0xA3  # their tag in a TBSCertificate
 _EMPTY = element(SEQUENCE, b"")
-_LISTS = {bytes([0x55, 0x1D, each]) for each in (17, 18, 32)}  # OIDs: names of subject and issuer, and policies
+_SUBJECT_NAMES, _ISSUER_NAMES, _POLICIES = (bytes([0x55, 0x1D, each]) for each in (17, 18, 32))  # OIDs
 
 
 def extensions(certificate: x509.Certificate) -> x509.Extensions:
@@ -34,5 +34,6 @@ def _without_empty(tag: int, content: bytes) -> bytes:
 
 
 def _is_empty_list(extension: bytes) -> bool:
-    (_, oid), *_, (_, value) = sequence(extension)
-    return oid in _LISTS and value == _EMPTY
+    (_, oid), *critical, (_, value) = sequence(extension)
+    was_accepted = oid == _SUBJECT_NAMES or (oid in {_ISSUER_NAMES, _POLICIES} and not critical)
+    return was_accepted and value == _EMPTY

@@ -274,9 +274,11 @@ def test_a_root_without_a_cluster_uri_has_no_cluster_id(pem: str):
     assert cluster_id_of_root(pem) is None
 
 
-def with_empty_list(oid):
+def with_empty_list(oid, *, critical=False):
     empty = x509.UnrecognizedExtension(ObjectIdentifier(oid), b"\x30\x00")
-    return changed(lambda builder: builder.extensions.update({"names" if oid == "2.5.29.17" else oid: (empty, False)}))
+    return changed(
+        lambda builder: builder.extensions.update({"names" if oid == "2.5.29.17" else oid: (empty, critical)})
+    )
 
 
 @pytest.mark.parametrize("oid", ["2.5.29.17", "2.5.29.18", "2.5.29.32"])
@@ -289,6 +291,7 @@ def test_a_root_with_an_empty_list_opens_as_in_earlier_releases(oid):
     assert oid == "2.5.29.17" or faults_of(pem) == ""
 
 
-def test_an_empty_list_of_purposes_is_still_refused():
+@pytest.mark.parametrize(("oid", "critical"), [("2.5.29.37", False), ("2.5.29.18", True), ("2.5.29.32", True)])
+def test_other_empty_lists_are_still_refused(oid, critical):
     with pytest.raises(InvalidConfig, match="the list of extensions of a certificate cannot be read"):
-        describe(with_empty_list("2.5.29.37"))
+        describe(with_empty_list(oid, critical=critical))
