@@ -8,7 +8,9 @@ from collections.abc import Callable
 # The first character of: ${ %{ (Terraform), {{ {% (Jinja, Helm), <% (ERB), $( (Kubernetes) and $NAME (envsubst).
 # "{{ Get" begins a template for an address, which servers do evaluate.
 MARK = re.compile(r"[$%](?=\{)|\{(?=%|\{(?!-? ?Get[A-Z]))|<(?=%)|\$(?=\(|[A-Z_]{2})")
-_WHOLE = re.compile(r'(?<![^"])(?:[$%]?\{[{%]?|<%=?|\$\()[\w .|-]{1,60}(?:%?\}\}?|%>|\))(?![^"])', re.ASCII)
+_NAMED = r"(?:[$%]?\{[{%]?|<%=?|\$\()[\w .|-]{1,60}(?:%?\}\}?|%>|\))"
+# The whole text, or a whole string of JSON or of a selector.
+_WHOLE = re.compile(rf'\A{_NAMED}\Z|(?<=[\s:=,\[]"){_NAMED}(?="(?:[\s,}}\])]|\Z))', re.ASCII)
 
 
 def problem(mark: re.Match[str]) -> str:

@@ -156,6 +156,7 @@ async def test_no_part_of_a_secret_is_quoted(site):
         ("validate", str(settings)),
         ("validate", str(agent)),
         ("config", "set", "-dry-run", "Token=Zq{{hunter2}}9"),
+        ("config", "set", "-dry-run", 'Token=Zq"{{hunter2}}"9'),
         ("config", "set", "-dry-run", "PIN={{hunter2}}9"),
         ("config", "set", "-dry-run", "Address=https://user:Zq$(hunter2)@vault"),
         ("config", "set", "-dry-run", "AuthMethod.Params.SecretID=Zq{{hunter2}}9"),
