@@ -142,7 +142,7 @@ def start(options: argparse.Namespace, directory: Path, stack: ExitStack) -> Sit
     grant(kubernetes, blocks)
     watched = Watched(kubernetes)
     if options.check:
-        titles = dict(zip(map(str, PODS.hosts()), blocks, strict=True))
+        titles = dict(zip(map(str, PODS.hosts()), blocks, strict=False))
         for address, title in titles.items():
             expose(kubernetes, title, PORT, [endpoint(mounting_pod(kubernetes, title, "app"), address, ready=True)])
         stack.enter_context(
