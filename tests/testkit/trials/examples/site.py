@@ -265,6 +265,7 @@ class Site:
         (host.directory / "conf.d/partner.conf").unlink()
         for library in new_openssl.LIBRARIES:
             shutil.copy(library, host.environ["LD_LIBRARY_PATH"])
+        host.environ["OPENSSL_CONF"] = str(new_openssl.SETTINGS)
         for name in ("payments", "nginx", "haproxy", "envoy", "postgresql", *(server.name for server in PYTHON)):
             host.stop(name)
         offer_mldsa_in_envoy(host)
