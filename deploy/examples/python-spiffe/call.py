@@ -4,10 +4,13 @@ import socket
 import ssl
 import sys
 import tempfile
+import warnings
 
 from cryptography.hazmat.primitives.serialization import Encoding
-from spiffe import WorkloadApiClient
-from spiffe.errors import PySpiffeError
+
+with warnings.catch_warnings(action="ignore"):  # py-spiffe uses names that cryptography has deprecated
+    from spiffe import WorkloadApiClient
+    from spiffe.errors import PySpiffeError
 
 with WorkloadApiClient("unix:///run/caserver/shop.sock") as agent:
     try:

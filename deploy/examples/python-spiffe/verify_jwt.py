@@ -1,9 +1,12 @@
 """Verifies the JWT-SVID on standard input as the service web, which admits only the service shop."""
 
 import sys
+import warnings
 
-from spiffe import WorkloadApiClient
-from spiffe.errors import PySpiffeError
+
+with warnings.catch_warnings(action="ignore"):  # py-spiffe uses names that cryptography has deprecated
+    from spiffe import WorkloadApiClient
+    from spiffe.errors import PySpiffeError
 
 with WorkloadApiClient("unix:///run/caserver/web.sock") as agent:
     # Compare the whole SPIFFE ID, because a partner may also have a service named shop.
