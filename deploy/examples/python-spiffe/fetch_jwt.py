@@ -3,7 +3,6 @@
 import sys
 import warnings
 
-
 with warnings.catch_warnings(action="ignore"):  # py-spiffe uses names that cryptography has deprecated
     from spiffe import WorkloadApiClient
 
