@@ -31,9 +31,14 @@ def sequence(der: bytes) -> list[tuple[int, bytes]]:
     return elements(content)
 
 
+def header(tag: int, size: int) -> bytes:
+    """Encode the tag and the length of an element."""
+    if size < _LONG_FORM:
+        return bytes((tag, size))
+    encoded = size.to_bytes((size.bit_length() + 7) // 8, "big")
+    return bytes((tag, _LONG_FORM | len(encoded))) + encoded
+
+
 def element(tag: int, content: bytes) -> bytes:
     """Encode one element."""
-    if len(content) < _LONG_FORM:
-        return bytes([tag, len(content)]) + content
-    size = len(content).to_bytes((len(content).bit_length() + 7) // 8)
-    return bytes([tag, _LONG_FORM + len(size)]) + size + content
+    return header(tag, len(content)) + content

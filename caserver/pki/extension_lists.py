@@ -5,7 +5,7 @@ from __future__ import annotations
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from caserver.pki.der import SEQUENCE, element, sequence
+from caserver.pki.der import SEQUENCE, element, elements, sequence
 
 _EXTENSIONS = 0xA3  # their tag in a TBSCertificate
 _EMPTY = element(SEQUENCE, b"")
@@ -21,7 +21,7 @@ def extensions(certificate: x509.Certificate) -> x509.Extensions:
         return certificate.extensions
     except ValueError:
         (_, signed), *signature = sequence(certificate.public_bytes(Encoding.DER))
-        fields = (_without_empty(*each) for each in sequence(element(SEQUENCE, signed)))
+        fields = (_without_empty(*each) for each in elements(signed))
         parts = element(SEQUENCE, b"".join(fields)), *(element(*each) for each in signature)
         return x509.load_der_x509_certificate(element(SEQUENCE, b"".join(parts))).extensions
 

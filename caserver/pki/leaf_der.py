@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from caserver.common.key_types import MLDSAPrivateKey, PrivateKey
 from caserver.pki import certificates, keys
 from caserver.pki.certificates import LeafTemplate
+from caserver.pki.der import element, header
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
 
 # DER tags (X.690): universal types, and the context tags of RFC 5280.
@@ -40,35 +41,23 @@ _KEY_ID_HEAD = bytes.fromhex("30290603551d0e0422") + bytes.fromhex("0420")
 _AUTHORITY_ID = bytes.fromhex("0603551d23")
 _SAN, _CRITICAL = bytes.fromhex("0603551d11"), bytes.fromhex("0101ff")
 _FIRST_GENERALIZED = datetime(2050, 1, 1, tzinfo=UTC).timestamp()  # RFC 5280 4.1.2.5
-_SHORT_FORM = 0x80
 _KEY_ID_BYTES = 32
 _FORMS_MAX = 256
 _ECDSA = ec.ECDSA(hashes.SHA256(), deterministic_signing=True)
 
 
-def _header(tag: int, size: int) -> bytes:
-    if size < _SHORT_FORM:
-        return bytes((tag, size))
-    encoded = size.to_bytes((size.bit_length() + 7) // 8, "big")
-    return bytes((tag, _SHORT_FORM | len(encoded))) + encoded
-
-
-def _tlv(tag: int, body: bytes) -> bytes:
-    return _header(tag, len(body)) + body
-
-
 def _time(instant: int) -> bytes:
     moment = datetime.fromtimestamp(instant, UTC)
     if instant >= _FIRST_GENERALIZED:
-        return _tlv(_GENERALIZED_TIME, f"{moment:%Y%m%d%H%M%SZ}".encode())
-    return _tlv(_UTC_TIME, f"{moment:%y%m%d%H%M%SZ}".encode())
+        return element(_GENERALIZED_TIME, f"{moment:%Y%m%d%H%M%SZ}".encode())
+    return element(_UTC_TIME, f"{moment:%y%m%d%H%M%SZ}".encode())
 
 
 def _alternative_name_header(size: int, *, critical: bool) -> bytes:
     """Return the SAN extension up to its names, which have ``size`` bytes."""
-    names = _header(_SEQUENCE, size)
-    head = _SAN + (_CRITICAL if critical else b"") + _header(_OCTET_STRING, len(names) + size) + names
-    return _header(_SEQUENCE, len(head) + size) + head
+    names = header(_SEQUENCE, size)
+    head = _SAN + (_CRITICAL if critical else b"") + header(_OCTET_STRING, len(names) + size) + names
+    return header(_SEQUENCE, len(head) + size) + head
 
 
 class LeafSigner:
@@ -92,7 +81,7 @@ class LeafSigner:
         unsigned = self._unsigned(template)
         signature = self._signature(unsigned)
         return keys.encode_pem(
-            "CERTIFICATE", _tlv(_SEQUENCE, unsigned + self._algorithm + _tlv(_BIT_STRING, b"\0" + signature))
+            "CERTIFICATE", element(_SEQUENCE, unsigned + self._algorithm + element(_BIT_STRING, b"\0" + signature))
         )
 
     def sign_by_builder(self, template: LeafTemplate) -> str:
@@ -103,11 +92,11 @@ class LeafSigner:
 
     def _unsigned(self, template: LeafTemplate) -> bytes:
         serial = template.serial.to_bytes(template.serial.bit_length() // 8 + 1, "big")
-        names = _tlv(_URI_TAG, template.spiffe_uri.encode("ascii"))
+        names = element(_URI_TAG, template.spiffe_uri.encode("ascii"))
         for name in template.dns_names:
-            names += _tlv(_DNS_TAG, name.encode("ascii"))
+            names += element(_DNS_TAG, name.encode("ascii"))
         for address in template.ip_addresses:
-            names += _tlv(_IP_TAG, address)
+            names += element(_IP_TAG, address)
         common_name, key = template.common_name.encode("ascii"), template.public_key
         lengths = len(serial), len(common_name), len(key), len(names), template.not_before, template.not_after
         form = self._forms.get(lengths)
@@ -120,17 +109,17 @@ class LeafSigner:
 
     def _form(self, template: LeafTemplate, serial_size: int, names_size: int) -> tuple[bytes, ...]:
         """Return the bytes before the serial number, the common name with the key, the ID of the key, and the names."""
-        start = _VERSION_3 + _header(_INTEGER, serial_size)
-        validity = _tlv(_SEQUENCE, _time(template.not_before) + _time(template.not_after))
+        start = _VERSION_3 + header(_INTEGER, serial_size)
+        validity = element(_SEQUENCE, _time(template.not_before) + _time(template.not_after))
         middle = self._head + validity + certificates.leaf_subject(template).public_bytes()
         end = self._authority + _alternative_name_header(names_size, critical=not template.common_name)
         fixed = _MLDSA_EXTENSIONS if name_of_key(template.public_key) else _FIXED_EXTENSIONS
         size = len(fixed) + len(_KEY_ID_HEAD) + _KEY_ID_BYTES + len(end) + names_size
-        listed = _header(_SEQUENCE, size)
-        extensions = _header(_EXTENSIONS_TAG, len(listed) + size) + listed + fixed + _KEY_ID_HEAD
+        listed = header(_SEQUENCE, size)
+        extensions = header(_EXTENSIONS_TAG, len(listed) + size) + listed + fixed + _KEY_ID_HEAD
         rest = size - len(fixed) - len(_KEY_ID_HEAD)
         total = len(start) + serial_size + len(middle) + len(template.public_key) + len(extensions) + rest
-        return _header(_SEQUENCE, total) + start, middle.removesuffix(template.common_name.encode()), extensions, end
+        return header(_SEQUENCE, total) + start, middle.removesuffix(template.common_name.encode()), extensions, end
 
     def _signature(self, unsigned: bytes) -> bytes:
         if isinstance(self._key, ec.EllipticCurvePrivateKey):
@@ -148,5 +137,5 @@ def is_plain_key(public_key: bytes) -> bool:
 
 
 def _authority_extension(digest: bytes) -> bytes:
-    identifier = _tlv(_SEQUENCE, _tlv(_KEY_ID_TAG, digest))
-    return _tlv(_SEQUENCE, _AUTHORITY_ID + _tlv(_OCTET_STRING, identifier))
+    identifier = element(_SEQUENCE, element(_KEY_ID_TAG, digest))
+    return element(_SEQUENCE, _AUTHORITY_ID + element(_OCTET_STRING, identifier))
