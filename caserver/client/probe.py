@@ -69,7 +69,7 @@ class Probe:
 
         ValueError for an invalid host or name, and UnusableIdentity.
         """
-        if key is not None and not _can_sign_with(key):
+        if key is not None and not can_sign_with(key):
             raise UnusableIdentity("this OpenSSL has no ML-DSA")
         try:
             has_mldsa = key is not None and _has_mldsa(chain_pem)
@@ -190,8 +190,11 @@ def _despite_stale_error(step: Callable[[], object]) -> object:
     return step()
 
 
-def _can_sign_with(key: Secret) -> bool:
-    """An OpenSSL whose settings exclude ML-DSA loads such a key, and then fails as if the program had refused it."""
+def can_sign_with(key: Secret) -> bool:
+    """Return whether our OpenSSL can use a key. It need not know the signatures in the chain.
+
+    An OpenSSL whose settings exclude ML-DSA loads such a key, and then fails as if the program had refused it.
+    """
     if not mldsa_bits(key):
         return True
     from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most meshes have no ML-DSA

@@ -34,7 +34,7 @@ from msgspec import Struct
 
 from caserver.client.effect import ONLY_WRITTEN, Chain, Doubt, Proof, Roots, Strength, is_failure
 from caserver.client.leaf import Leaf
-from caserver.client.probe import Handshake, UnusableIdentity
+from caserver.client.probe import Handshake, UnusableIdentity, can_sign_with
 from caserver.client.usable import library_problem
 from caserver.common.awaiting import wait_at_most
 from caserver.common.backoff import Backoff
@@ -46,10 +46,9 @@ from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_roots
-from caserver.pki.certificates import public_key_der, read_all
+from caserver.pki.certificates import read_all
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.effect_report import Obstacle
-from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.post_quantum.trial import Trial, Verdict
 
 GRACE = 8.0  # seconds that a program may need to load its files, or to start
@@ -400,7 +399,7 @@ class Check:
         """Return chain and key of the former leaves that we can present. The refusal of an expired leaf proves nothing."""
         now = self._clock.now().timestamp()
         leaves = (given.leaf for given in former if given.leaf.not_after > now)
-        return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if _can_present(leaf)]
+        return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if can_sign_with(leaf.key)]
 
     def _accepts(self, server_name: Name, chain: peer_roots.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
@@ -412,15 +411,6 @@ class Check:
             if not handshake.has_hung_up:
                 return handshake.error is None
         return False
-
-
-def _can_present(leaf: Leaf) -> bool:
-    """Return whether our OpenSSL can use the key of a leaf. It need not know the signatures in the chain."""
-    if not name_of_key(public_key_der(x509.load_der_x509_certificate(leaf.chain[0]))):
-        return True
-    from caserver.pki.post_quantum.library import has_mldsa  # noqa: PLC0415 - most meshes have no ML-DSA
-
-    return has_mldsa()
 
 
 def _gone_roots(given: Given, former: Sequence[Given]) -> list[x509.Certificate]:
