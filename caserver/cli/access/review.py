@@ -104,10 +104,10 @@ def _read_record(api: API, since: datetime, errors: list[CommandFailed]) -> _Rec
     return _Record(since, datetime.fromisoformat(found["CompleteAfter"]) if found["CompleteAfter"] else None, edits)
 
 
-def _readers[AnswerT](api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[Row]]]:
+def _readers(api: API, acl: ACL) -> dict[tuple[str, ...], Callable[[], Iterable[Row]]]:
     """Return the functions that read rows, by the kinds of their rows."""
 
-    def get(route: Endpoint[AnswerT, Never]) -> AnswerT:
+    def get[AnswerT](route: Endpoint[AnswerT, Never]) -> AnswerT:
         return api.ask(Action("read {path}", path=route.path), route)
 
     def methods() -> Iterator[Row]:
