@@ -65,8 +65,8 @@ CODES = READY_CODES | {
         names_server=True,
     ),
     "SettingsRejected": Code(
-        "The last [reload](configuration.md#reload) of a server has failed, and its files are not corrected yet. The server "
-        "runs with its former settings, but a restart would read these files.",
+        "The files of a server would fail at its next start, or its last [reload](configuration.md#reload) has failed and they "
+        "are not corrected yet. The server runs with its former settings.",
         outside("correct the settings of {server} before it restarts").then(hang_up()),
         names_server=True,
     ),
@@ -142,6 +142,12 @@ CODES = READY_CODES | {
         outside("check the disk, the load and the network of {server}").otherwise(SERVER_DOWN),
         grace=GRACE,
         alert="ServerBehind",
+    ),
+    "ServerDuplicated": Code(
+        "Two processes run under one `node_name`, as after a machine was cloned. They can vote twice, so changes may get lost.",
+        outside(
+            "stop the copy of {server}, and keep the original running; a further server needs its own name and data"
+        ),
     ),
     "DataLost": Code(
         "Files in the data directory of a running server were deleted, moved or replaced. It works only from its memory, "
@@ -286,7 +292,7 @@ CODES = READY_CODES | {
     ),
     "MLDSAMissing": Code(
         "The TLS library of a server lacks ML-DSA, although a root uses it.",
-        outside("run that server with OpenSSL 3.5 or later"),
+        outside("run that server with OpenSSL 3.5 or later, whose openssl.cnf allows ML-DSA"),
         WARNING,
     ),
     "BundleIncomplete": Code(

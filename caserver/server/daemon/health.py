@@ -148,6 +148,8 @@ class Health:
         leadership = self._log.leadership
         conflicts = sorted(each.conflict for name, each in leadership.releases.items() if name in leadership.peers)
         found = [Fault("IncompatibleRelease", reason) for reason in (self._misunderstanding(), *conflicts) if reason]
+        if leadership.is_leader:  # all servers see them
+            found += _twins(leadership)
         if (silent_for := self._raft.silent_for) > STALLED_AFTER:
             found.append(
                 Fault("LogStalled", f"the log has done nothing for {silent_for:.0f} s: the disk of data_dir hangs")
@@ -217,10 +219,23 @@ def _unreachable(name: str, reason: str, leadership: Leadership) -> Fault:
     return Fault("ServerUnreachable", f"{name} {reason}: it {other_secret(leadership.node)}", remedy)
 
 
+def _twins(leadership: Leadership) -> list[Fault]:
+    return [
+        Fault(
+            "ServerDuplicated",
+            f"two processes run as {name}, at {' and '.join(places)}, and cut each other off",
+            usual_remedy("ServerDuplicated", name),
+        )
+        for name, places in sorted(leadership.twins.items())
+    ]
+
+
 def _no_leader(leadership: Leadership) -> Fault:
     """A server that is not listed, or waits for a first election, has another fault with the remedy."""
     if leadership.obstacle is not None or not leadership.is_listed:
         return Fault("NoLeader", "no leader is known")
+    if twins := _twins(leadership):
+        return Fault("NoLeader", f"no leader is known: {twins[0].reason}", twins[0].remedy)
     silent = _silent(leadership)
     peers = (
         Member(name, is_connected and name not in silent, name in leadership.learners, name in leadership.distrusted)

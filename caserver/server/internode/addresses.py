@@ -42,6 +42,7 @@ class AddressBook:
         self.wanted: Mapping[str, ServerAddress | None] = dict.fromkeys(self.first_contacts)
         self.faults: dict[str, str] = {}  # why the last attempt failed, by name
         self.distrusted: set[str] = set()  # the last attempt got an answer, but showed no common cluster secret
+        self.twins: dict[str, tuple[str, ...]] = {}  # the addresses of two processes with one name
         self.listens = node in blocks  # other servers can connect to this one
         self.on_change: Callable[[], None] = lambda: None  # of ``wanted``
 

@@ -467,6 +467,7 @@ class Engine:
             majority_clock=members.majority_clock(),
             peers={peer: view.linked for peer, view in listed.items()},
             learners=frozenset(peer for peer, view in listed.items() if view.linked and view.stage is Stage.LEARNER),
+            twins=dict(members.addresses.twins),
             distrusted=frozenset(members.addresses.distrusted.intersection(listed)),
             addresses={name: address for name, address in addresses.items() if address is not None},
             list_index=members.configuration.index,

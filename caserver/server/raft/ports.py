@@ -147,6 +147,8 @@ class Leadership:
     )  # connected peers that say that they have no vote
     # Listed peers at whose address a program answers without a common cluster secret.
     distrusted: frozenset[str] = field(default=frozenset(), compare=False)
+    # The addresses of two processes that run under one name, also under that of this server.
+    twins: Mapping[str, tuple[str, ...]] = field(default_factory=dict, compare=False)
     # Of this server, the listed ones and the connected ones, as far as they are known.
     addresses: Mapping[str, ServerAddress] = field(default_factory=dict, compare=False)
     list_index: int = 0  # of the entry with the list of servers; 0 if it has never changed

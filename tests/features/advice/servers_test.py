@@ -226,6 +226,27 @@ def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path)
     place.cluster.wait_for_log("data_dir has lost node.json, raft.log; follow: caserver help recovery", node)
 
 
+async def test_a_cloned_server_is_named(place):
+    _, original = others(place)
+    clone = place.cluster.newcomer("clone")
+    shutil.copytree(original.data_dir, clone.data_dir)
+    config = json.loads(clone.config_file.read_text()) | {"node_name": original.name}
+    config["peer"][original.name] = config["peer"].pop("clone")
+    clone.config_file.write_text(json.dumps(config))
+    clone.extra = []
+
+    place.start(clone)
+
+    for node in (original, clone, place.terminal):
+        place.cluster.wait_for_log("two processes run as the same server", node)
+    stop = Hand(rf"stop the copy of {original.name}\b", partial(place.cluster.kill, clone))
+    operator = Operator(place, stop, wrong(r"\bstart ca"))
+    await operator.repair(DOCTOR)
+    assert not clone.running
+    assert operator.diary[0].count("ServerDuplicated") == 1
+    assert all(node.server_address in operator.diary[0] for node in (original, clone))
+
+
 async def test_a_server_with_another_datacenter_is_named_before_it_leads(place):
     leader, odd = others(place)
     config = json.loads(odd.config_file.read_text())

@@ -8,6 +8,8 @@ proves the name of the peer.
 A cached DNS name may still lead to the former address of a peer. If it fails, the address from which the peer has connected
 is tried, with the same checks. Such a *detour* lasts as long as its link, and never enters the address book.
 
+Two processes with one name replace each other's connections in turn. The peers report such *twins*, and tell both of them.
+
 Unauthenticated connections cost little: few at a time, a short time each, small frames only, and one log line a minute. A
 peer that does not read what is sent to it is disconnected, so memory stays bounded.
 """
@@ -22,11 +24,12 @@ import ssl
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 import structlog
 from msgspec import Struct
+from msgspec.structs import replace
 
 from caserver.common.backoff import Backoff
 from caserver.common.net.acceptor import Acceptor
@@ -42,6 +45,7 @@ Address = tuple[str, int]  # host (name or IP literal) and port
 
 PAUSE_MIN_SECONDS, PAUSE_MAX_SECONDS = 0.05, 0.5  # between two attempts to dial
 REFUSED_SECONDS = 2.0  # after a refusal, which a quick retry does not change
+TWINS_SECONDS = 3.0  # after their last turn, for which twins are reported
 UNAUTHENTICATED_CALM = 16  # with more of them, the listener accepts one connection per ACCEPT_PAUSE_SECONDS
 ACCEPT_PAUSE_SECONDS = 0.01
 _BACKLOG = 128  # small, so that a peer passes a full backlog at that rate before its attempt times out
@@ -56,6 +60,7 @@ _EVENTS = {
     "peer_refused": "refused a peer",
     "peer_slow": "disconnected a peer that does not read",
     "peer_unreachable": "cannot reach a peer",
+    "twins": "two processes run as the same server; stop the copy",
 }
 
 _log = structlog.get_logger("caserver.raft.links.streams")
@@ -95,6 +100,13 @@ class _Link(Struct, frozen=True, eq=False):
         self.transport.abort()
 
 
+class _Origin(NamedTuple):
+    """Tells the processes of one peer apart."""
+
+    announced: str  # the address in its hello
+    source: str  # of its connection
+
+
 class Streams:
     """``Network`` over sockets. Everything runs on the loop that calls ``start``.
 
@@ -130,6 +142,8 @@ class Streams:
         self._unauthenticated: dict[asyncio.Task[None], None] = {}  # in the order of their arrival
         self._outbound: dict[str, _Link] = {}
         self._inbound: dict[str, _Link] = {}
+        self._origins: dict[str, list[_Origin]] = {}  # of the last inbound links of a peer that replaced each other
+        self._twin_timers: dict[str, asyncio.TimerHandle] = {}
         self._framed: tuple[Message, bytes] = (Heartbeat(0), b"")  # the last message sent
         self._throttle = Throttle()
         self.counts: Counter[str] = Counter()  # refusals and failures by kind
@@ -336,6 +350,7 @@ class Streams:
             self._authenticated(task)
         older = self._inbound.get(link.peer)
         self._inbound[link.peer] = link
+        self._note_origin(link.peer, _Origin(str(link.hello.address), address), replaces=older is not None)
         if older is not None:
             older.abort()
         self._dial_all()
@@ -343,6 +358,24 @@ class Streams:
             await self._read_messages(link)
         finally:
             self._unlink(link)
+
+    def _note_origin(self, peer: str, origin: _Origin, *, replaces: bool) -> None:
+        """A server that has moved replaces its former link once. Only a twin comes back."""
+        turns = self._origins[peer] = [*self._origins[peer][-2:], origin] if replaces else [origin]
+        match turns:
+            case [first, other, again] if first == again != other:
+                by_address = first.announced != other.announced
+                self._note_twins(
+                    peer, tuple(sorted(each.announced if by_address else each.source for each in (first, other)))
+                )
+
+    def _note_twins(self, name: str, places: tuple[str, ...]) -> None:
+        twins = self._addresses.twins
+        twins[name] = places
+        self._notice("twins", name, addresses=", ".join(places))
+        if timer := self._twin_timers.get(name):
+            timer.cancel()
+        self._twin_timers[name] = asyncio.get_running_loop().call_later(TWINS_SECONDS, twins.pop, name)
 
     async def _read_messages(self, link: _Link) -> None:
         def take(payload: bytes) -> None:
@@ -392,12 +425,15 @@ class Streams:
         if reason is not None:
             raise _Refused(peer, reason)
         self._membership.meet(hello)
+        if hello.twins:
+            self._note_twins(self._node, hello.twins)
         if hello.address is not None:
             self._addresses.announce(peer, hello.address)
         return _Link(peer, frames, transport, hello)
 
     def _hello(self, to: str) -> bytes:
-        return frame(self._membership.hello(self._node, to=to, address=self._addresses.of(self._node)).encode())
+        hello = self._membership.hello(self._node, to=to, address=self._addresses.of(self._node))
+        return frame(replace(hello, twins=self._addresses.twins.get(to, ())).encode())
 
     def _mistake(self, hello: Hello, peer: str) -> str | None:
         """Return why names or addresses are mixed up; the certificate of the other end names ``peer``."""
@@ -487,7 +523,7 @@ def _sentence(exc: BaseException) -> str:
     if isinstance(exc, ssl.SSLError):
         return f"TLS failed ({exc.reason or exc})"
     if isinstance(exc, ConnectionResetError) and not str(exc):
-        return "it closed the connection during the handshake, as a server with another cluster_secret does"
+        return "it closed the connection during the handshake: it holds another cluster_secret, or a proxy there reaches no server"
     if isinstance(exc, TimeoutError) and not str(exc):
         return "no answer in time"
     return str(exc) or type(exc).__name__
