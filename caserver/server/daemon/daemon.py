@@ -12,7 +12,6 @@ import os
 import signal
 from collections.abc import Callable
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -49,7 +48,7 @@ from caserver.server.daemon.machine import (
 )
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
-from caserver.server.daemon.reloading import Reloading
+from caserver.server.daemon.reloading import FILES_CHECK, Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret, copied_by_unit
 from caserver.server.daemon.secret_change import SecretChange
 from caserver.server.daemon.supervision import Supervisor
@@ -221,7 +220,7 @@ class _Agent:
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
             start_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
-            try_secret=partial(self._sealed.try_now, lambda: self._settings.config),
+            try_start=self._try_start,
             key_history=lambda: secrets.history,
             renaming=renaming,
             trail=trail,
@@ -251,6 +250,11 @@ class _Agent:
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log, server
+
+    async def _try_start(self) -> None:
+        """Check what the next start would read. A disk that hangs must not hold up the verdict."""
+        files = wait_at_most(self._clock, FILES_CHECK, self._settings.check_files())
+        await asyncio.gather(files, self._sealed.try_now(lambda: self._settings.config))
 
     async def _listen(self, stack: AsyncExitStack, server: Server, *, connections: int) -> None:
         config, endpoints = self._settings.config, self._settings.endpoints

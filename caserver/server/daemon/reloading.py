@@ -4,8 +4,8 @@ A reload reads all files again, checks everything, and only then applies what ma
 or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
 is replaced without a reload. Other cluster secrets take effect in ``daemon/secret_change.py``.
 
-A failed reload is a fault of this server, because its next start would read the same files. The fault ends with a reload that
-works, or when the files pass the checks of a reload.
+Files that the next start would refuse are a fault of this server, also without a reload. So is a failed reload, until a reload
+works or the files pass its checks.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
-FILES_CHECK = 2.0  # seconds between two looks at the settings after a failed reload
+FILES_CHECK = 2.0  # seconds between two looks at the settings while they have a fault
+START_CHECK = 30.0  # the same while they have none
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
 RELOADABLE = frozenset(
     {"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "sealing", "snapshot", "tls"}
@@ -68,10 +69,11 @@ class Secrets(Protocol):
 
 
 class _Rejection(NamedTuple):
-    """Settings that a reload has refused."""
+    """Settings that a reload or a start would refuse."""
 
     faults: str  # one in each line
     is_invalid: bool = False  # by themselves, so a start would refuse them, too
+    is_of_reload: bool = True
 
 
 class Reloading:
@@ -101,6 +103,7 @@ class Reloading:
         self._sealed = sealed or SealedSecret(config, read=read, clock=clock, threads=workers)
         self._read, self._workers = read, workers
         self._rejection: _Rejection | None = None
+        self._is_watched = False  # the files can be read again; a pipe cannot
         self._check_connect = check_connect
         self._one_at_a_time = asyncio.Lock()
         self._started: asyncio.Future[tuple[Apply, Callable[[], bool]]] = asyncio.get_running_loop().create_future()
@@ -145,23 +148,48 @@ class Reloading:
             return found
 
     def faults(self) -> list[Fault]:
-        """Return the fault of a failed reload, unless the files of HTTPS or the secret have a fault with a more exact remedy."""
+        """Return the fault of the settings, unless the files of HTTPS or the secret have a fault with a more exact remedy."""
         others = {fault.code for fault in self._sealed.faults()} & {"SecretNotOpened", "SecretTrialFails"}
         if self._rejection is None or self.https_fault or others:
             return []
         first, *further = self._rejection.faults.splitlines()
-        effect = ", and its next start would fail" if self._rejection.is_invalid else ""
-        reason = f"{self.config.node_name} could not reload its settings{effect}: {first}"
+        node = self.config.node_name
+        if self._rejection.is_of_reload:
+            effect = ", and its next start would fail" if self._rejection.is_invalid else ""
+            reason = f"{node} could not reload its settings{effect}: {first}"
+        else:
+            reason = f"{node} runs, but its next start would fail: {first}"
         return [Fault("SettingsRejected", reason + (" (its log has more)" if further else ""))]
 
     async def watch_files(self) -> None:
-        """After a failed reload, repeat its checks until they pass; until cancelled. It applies nothing."""
-        _, initialized = await shielded(self._started)
+        """Check the files from time to time, until cancelled. It applies nothing."""
+        await shielded(self._started)
+        self._is_watched = await self._try_start() is None
+        looked_at = self._clock.monotonic()
         while True:
             await self._clock.sleep(FILES_CHECK)
-            async with self._one_at_a_time:
-                if self._rejection is not None:
-                    self._rejection = await self._look_at_files(initialized=initialized())
+            if self._rejection is not None or self._clock.monotonic() - looked_at >= START_CHECK:
+                await self.check_files()
+                looked_at = self._clock.monotonic()
+
+    async def check_files(self) -> None:
+        """Check the files now, because an operator may restart this server."""
+        _, initialized = await shielded(self._started)
+        async with self._one_at_a_time:
+            if self._rejection is not None and self._rejection.is_of_reload:
+                self._rejection = await self._look_at_files(initialized=initialized())
+            elif self._is_watched:
+                self._rejection = await self._try_start()
+
+    async def _try_start(self) -> _Rejection | None:
+        """Return why the next start would refuse its settings."""
+        try:
+            await self._workers.run(self._read)
+        except InvalidConfig as exc:
+            return _Rejection(exc.detail, is_invalid=True, is_of_reload=False)
+        except OSError:  # for example, too many open files, which says nothing about the settings
+            return self._rejection
+        return None
 
     async def _look_at_files(self, *, initialized: bool) -> _Rejection | None:
         """Return why a reload would fail now. It runs no command of a key service."""

@@ -46,7 +46,7 @@ class Conditions:
         leader: Callable[[], LeaderClient],
         own_settings: Callable[[], OwnSettings],
         renaming: Renaming | None,
-        try_secret: Callable[[], Awaitable[None]] | None,
+        try_start: Callable[[], Awaitable[None]] | None,
         of_server: Callable[[], Iterable[Fault]],
         of_state: Callable[[], Sequence[Fault]],
         clock: Clock,
@@ -58,7 +58,7 @@ class Conditions:
         self._leader = leader
         self._own_settings = own_settings
         self._renaming = renaming
-        self._try_secret = try_secret
+        self._try_start = try_start
         self._of_server = of_server
         self.of_state = of_state
         self._clock = clock
@@ -69,9 +69,11 @@ class Conditions:
         """Return the condition of this server."""
         if request.tries:
             fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
-            openings = [self._try_secret()] if self._try_secret else []
+            openings = [self._try_start()] if self._try_start else []
             await asyncio.gather(self._authority.try_signing(), *fetches, *openings)
-        elif self._authority.ability.is_due:  # in the second after a start, an election or a change
+        elif (
+            ability := self._authority.ability
+        ).is_due or ability.is_doubted:  # the regular trial comes a second later
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         own = self._own_settings()
         settings, shared = own.config, shared_values(own)

@@ -116,7 +116,7 @@ async def test_a_sealed_secret_that_no_longer_opens(tmp_path):
     read = partial(AgentConfig.load, [str(settings)], flags={}, environ={}, hostname="n2")
     sealed = SealedSecret(read(), read=read, clock=clock, threads=InlineWorkers())
     config = await sealed.at_start()
-    parts = {"n2": {"start_faults": sealed.faults, "try_secret": partial(sealed.try_now, lambda: config)}}
+    parts = {"n2": {"start_faults": sealed.faults, "try_start": partial(sealed.try_now, lambda: config)}}
 
     async with (
         simulated(tmp_path, clock=clock, parts_of=lambda name: parts.get(name, {})) as place,

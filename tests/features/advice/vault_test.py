@@ -89,6 +89,14 @@ async def test_a_deleted_role(vault):
     await repair(vault, facts=["role .* (changed|deleted)"])
 
 
+async def test_status_is_not_healthy_right_after_a_refused_leaf(vault):
+    for role in vault.server.ask("LIST", f"{vault.intermediate}/roles")["keys"]:
+        vault.server.ask("DELETE", f"{vault.intermediate}/roles/{role}")
+    assert (await vault.place.callers[0].renew()).status != 200
+
+    assert "SigningFails" in (await vault.place.type(["status"])).text
+
+
 async def test_a_deleted_issuer_needs_no_operator(vault):
     for issuer in vault.server.issuers(vault.intermediate):
         vault.server.ask("DELETE", f"{vault.intermediate}/issuer/{issuer}")

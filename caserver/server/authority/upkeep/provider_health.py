@@ -44,6 +44,7 @@ class Ability(Struct, frozen=True):
     faults: tuple[Fault, ...]
     unchecked: str  # why no trial was made; empty if one was, or if there is no root yet
     is_due: bool = False  # the first trial with the present role, issuer and configuration is still to come
+    is_doubted: bool = False  # the provider has failed since the latest trial
 
 
 class AgingFaults:

@@ -86,7 +86,10 @@ class SigningTrials:
         of_health = self._health.faults.present() if self._log.leadership.is_leader else ()
         if self._is_due:
             return Ability((*self._failure(), *of_health), "not tried yet", is_due=True)
-        return Ability((*self._failure(), *of_health, *self._warnings.present()), self._latest.unchecked)
+        faults = *self._failure(), *of_health, *self._warnings.present()
+        return Ability(
+            faults, self._latest.unchecked, is_doubted=self._health.doubt.is_set() and not self._latest.failure
+        )
 
     @property
     def _is_due(self) -> bool:
