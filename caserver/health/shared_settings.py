@@ -10,6 +10,11 @@ from caserver.health.faults import Fault
 from caserver.remedies import outside
 
 _CODES = {"datacenter": "DatacenterDiffers"}  # the other settings are only warnings
+_REMEDIES = {  # unless the value itself must be equal
+    "addresses.https": outside(
+        "add each server's own address to its addresses.https, and restart the changed servers one at a time"
+    )
+}
 
 
 def setting_faults(facts: Facts) -> list[Fault]:
@@ -28,7 +33,7 @@ def _differences(facts: Facts) -> Iterator[Fault]:
         if len(by_value) > 1:
             listed = "; ".join(f"{value} on {', '.join(sorted(names))}" for value, names in sorted(by_value.items()))
             reason = f"the servers differ in the setting {key} ({listed}), so {harm}"
-            yield Fault(_CODES.get(key, "SettingsDiffer"), reason)
+            yield Fault(_CODES.get(key, "SettingsDiffer"), reason, _REMEDIES.get(key))
 
 
 def _renaming(facts: Facts) -> Iterator[Fault]:

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from caserver.server.config.addresses import is_wildcard
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.known_keys import SHARED_KEYS
 from caserver.server.state.machine.rows import require_rows
 from caserver.server.state.stored.acl import ACLMode
+
+_OWN_ADDRESS = "its own address"
 
 
 class OwnSettings(NamedTuple):
@@ -33,6 +36,17 @@ def _https_port(own: OwnSettings) -> str | None:
     return None if port is None or shares_machine else str(port)
 
 
+def _https_address(own: OwnSettings) -> str | None:
+    """The addresses differ, but hosts get each server's own. Behind NAT or a name, only loopback is known to be wrong."""
+    config = own.config
+    if not config.https_servers():
+        return None
+    listening = [each for each in config.listen.https if isinstance(each, str)]
+    if config.own_address in listening or any(map(is_wildcard, listening)):
+        return _OWN_ADDRESS
+    return "only another address" if config.bind_addr == config.own_address or not config.public_https else _OWN_ADDRESS
+
+
 def _authorize_default(own: OwnSettings) -> str:
     """Without the setting, the ACL mode decides."""
     value, mode = own.config.connect.authorize_default, own.acl_mode
@@ -48,6 +62,10 @@ COMPARISONS: Mapping[str, Comparison] = {
     ),
     "performance.raft_multiplier": Comparison(
         lambda own: str(own.config.raft_multiplier), "a fast server may start an election while a slow one still leads"
+    ),
+    "addresses.https": Comparison(
+        _https_address,
+        "hosts and partners cannot reach a server that does not listen at the address of its `peer` block",
     ),
     "ports.https": Comparison(
         _https_port, "hosts and partners cannot reach every server, because each server tells them its own port for all"

@@ -124,7 +124,7 @@ HTTP_SETTINGS = (
         default="127.0.0.1",
     ),
     Local("addresses.http", "Replaces `client_addr` for plain HTTP.", otherwise="`client_addr`"),
-    Local(
+    Shared(
         "addresses.https",
         "Replaces `client_addr` for HTTPS. `:: 0.0.0.0` means all IPv4 addresses, and all IPv6 addresses if the "
         "machine has IPv6.",
