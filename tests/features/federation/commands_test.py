@@ -1,6 +1,7 @@
 """The commands about partners and JWT-SVIDs, with real leaders."""
 
 import json
+import re
 
 import jwt
 import pytest
@@ -16,6 +17,23 @@ world = with_partners.world
 run = at_leader.run
 
 
+async def test_a_partner_that_answers_with_another_secret_needs_its_new_string(net, run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    us = net.hosts["us.test"]
+    assert (await us.add(await net.cluster("eu"))).status == 200
+    net.hosts["eu.test"] = rebuilt = await net.cluster("rebuilt", number=2)  # with the same trust domain
+    await net.clock.advance(3 * ROUND_TRIP)
+
+    found = await run("doctor", 1)
+
+    assert "unknown cluster secret" in found
+    assert "reach the endpoint" not in found
+    (tmp_path / "partner.txt").write_text(await rebuilt.string())
+    await run(re.search(r"in the file partner.txt; then run: caserver (.*partner.txt)", found)[1])
+    await net.clock.advance(ROUND_TRIP)
+    assert "PartnerBundleStale" not in await us.problems()
+
+
 async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):
     us, eu = net.hosts["us.test"], await net.cluster("eu")
     (tmp_path / "eu.partner").write_text(f"{await eu.string()}\r\n", "utf-16")
@@ -25,7 +43,10 @@ async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, r
     added = await run(f"connect ca partner add -service=web,api @{tmp_path}/eu.partner")
     assert ["yes", "api,", "web"] in [line.split()[-3:] for line in added.splitlines()]
     assert "api, web have no live leaf" in added
-    assert "restart the services" in await run(f"connect ca partner set -service=db spiffe://{eu.domain}")
+    await us.token("web")
+    changed = await run(f"connect ca partner set -service=db spiffe://{eu.domain}")
+    assert "may have called: web\n" in changed  # api has no leaf, and so no program
+    assert f"federated/{eu.domain}.pem out of the configuration of web: " in changed
     await run(f"connect ca partner add -replace {await eu.string()}")
     assert us.partner.services == ("db",)
 

@@ -16,16 +16,18 @@ from caserver.common.environment import Clock, Entropy, epoch_seconds
 from caserver.common.text import forms, pem
 from caserver.common.text.quoting import printable
 from caserver.errors import InvalidConfig, InvalidRequest
+from caserver.health.faults import Fault
 from caserver.pki import tls
 from caserver.pki.certificates import certificates_fault
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import domain_of
 from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_bundle, require_keys, section_of
 from caserver.pki.x509_svid import svid_id
+from caserver.remedies import Remedy, outside
 from caserver.server.acl.auth_methods import is_safe_url
-from caserver.server.authority.download import SET_MAX, NotVerified, WrongStatus, download
+from caserver.server.authority.download import SET_MAX, NoAnswer, NotVerified, WrongStatus, download
 from caserver.server.authority.federation import offers
-from caserver.server.authority.federation.offers import FetchResult
+from caserver.server.authority.federation.offers import FetchResult, WrongAnswer
 from caserver.server.state.stored.federation import Bundle, Endpoint, Partner
 from caserver.server.state.stored.model import CAState
 
@@ -34,6 +36,7 @@ FETCH_MIN, FETCH_MAX = 10, 300  # seconds between two fetches of another endpoin
 _FETCHES_PER_HINT = 4  # as SPIRE does; a partner may use a new root after one hint, also if one fetch has failed
 _URL_MAX, _ERROR_MAX = 2048, 600  # characters
 _ANSWER_MAX = 1 << 20  # bytes; the leader does nothing else while it reads them
+TELL_PARTNER = outside("check the address of the endpoint, and tell the operator of the partner what it answers")
 
 # Returns the document behind a URL, over TLS with this context; OSError or ValueError.
 Download = Callable[[str, ssl.SSLContext], Awaitable[bytes]]
@@ -47,6 +50,11 @@ async def over_network(url: str, context: ssl.SSLContext) -> bytes:
 
 class FetchFailed(Exception):
     """There is no good bundle; the text says why."""
+
+    def __init__(self, reason: str, remedy: Remedy | None = None) -> None:
+        """``remedy`` is None if no endpoint has answered."""
+        self.fault = Fault("PartnerBundleStale", reason, remedy)
+        super().__init__(self.fault.text)
 
 
 def check_endpoint(endpoint: Endpoint) -> None:
@@ -175,7 +183,9 @@ class Fetcher:
         try:
             answer = await self._download(url, context)
         except NotVerified as exc:
-            raise ValueError(f"{exc}; {_remedy(partner.endpoint, exc.refusal, ''.join(refused))}") from None
+            raise WrongAnswer(
+                str(exc), outside(printable(_remedy(partner.endpoint, exc.refusal, "".join(refused))))
+            ) from None
         try:
             if forms.is_page(text := forms.text_of(answer)):  # a sign-in may show a certificate of its own
                 raise forms.refusal(text, "bundle")
@@ -188,9 +198,12 @@ class Fetcher:
             raise ValueError(f"the answer {exc}") from None
         before = partner.bundle.sequence
         if before is not None and found.sequence is not None and found.sequence < before:
-            raise ValueError(
-                f"its sequence number has fallen from {before} to {found.sequence}; a cache may have an old copy, so "
-                "ask the partner; only if it has begun anew, add it again with -replace"
+            again = outside("add it again with -replace")
+            raise WrongAnswer(
+                f"its sequence number has fallen from {before} to {found.sequence}",
+                outside("a cache may have an old copy, so ask the partner").otherwise(
+                    again, "only if it has begun anew"
+                ),
             )
         # What is meant for others is no lasting problem, unless it is all that the bundle has.
         fault = left_out(found, with_ignored=bool(owner) or not (found.roots or found.jwt_keys))
@@ -203,7 +216,9 @@ class Fetcher:
             answer = await self._download(f"{url}{offers.PATH}?{query}", tls.unverified_context())
         except WrongStatus as exc:
             if exc.status == HTTPStatus.CONFLICT:  # the body has no signature, so it is not shown
-                raise ValueError(f"{exc}; ask the partner whether `caserver partners export` reports a fault") from None
+                raise WrongAnswer(
+                    str(exc), outside("ask the partner whether `caserver partners export` reports a fault")
+                ) from None
             raise
         result = offers.read_offer(partner, answer, nonce=nonce, asker=asker, now=epoch_seconds(self._clock))
         self._preferred = url
@@ -230,7 +245,13 @@ async def _explained(url: str, fetch: Callable[[str], Awaitable[FetchResult]]) -
     except (OSError, ValueError) as exc:
         reason = "no answer in time" if isinstance(exc, TimeoutError) else str(exc) or type(exc).__name__
         address = url.partition("?")[0]  # a query may be secret
-        raise FetchFailed(f"{address}: {printable(reason[:_ERROR_MAX])}") from None
+        raise FetchFailed(f"{address}: {printable(reason[:_ERROR_MAX])}", _remedy_of(exc)) from None
+
+
+def _remedy_of(error: OSError | ValueError) -> Remedy | None:
+    if isinstance(error, WrongAnswer):
+        return error.remedy
+    return None if isinstance(error, OSError | NoAnswer) else TELL_PARTNER
 
 
 async def _first_good(urls: Sequence[str], fetch: Callable[[str], Awaitable[FetchResult]]) -> FetchResult:
@@ -243,7 +264,9 @@ async def _first_good(urls: Sequence[str], fetch: Callable[[str], Awaitable[Fetc
             for task in tasks:
                 if task.done() and not isinstance(task.exception(), FetchFailed):
                     return task.result()
-        raise FetchFailed("; ".join(str(each.exception()) for each in tasks))
+        faults = [error.fault for each in tasks if isinstance(error := each.exception(), FetchFailed)]
+        remedies = sorted(filter(None, (each.remedy for each in faults)), key=TELL_PARTNER.__eq__)  # an exact one first
+        raise FetchFailed("; ".join(each.reason for each in faults), next(iter(remedies), None))
     finally:
         for task in tasks:
             task.cancel()

@@ -20,6 +20,7 @@ from caserver.pki.ca_list import CAList, fingerprint
 from caserver.pki.certificates import der_fingerprint, load_certificate
 from caserver.pki.jwt_key import JWTKey
 from caserver.pki.spiffe_bundle import checked
+from caserver.remedies import Remedy, outside, run
 from caserver.server.state.machine.federation_apply import partner_named
 from caserver.server.state.machine.given_roots import stored_given
 from caserver.server.state.machine.removals import named_roots
@@ -37,6 +38,17 @@ _WITHDRAWALS_MAX, _STORED_MAX, _AUTHORITIES_MAX = 512, 256, 16
 _Name = Annotated[str, Meta(max_length=300)]
 _Fingerprint = Annotated[str, Meta(pattern="^[0-9a-f]{64}$", max_length=64)]
 _Count = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+_NEW_STRING = outside("save the output of its `caserver partners string` in the file partner.txt").then(
+    run("partners add -replace @partner.txt")
+)
+
+
+class WrongAnswer(ValueError):
+    """An endpoint answers, and the fault of its answer has a known remedy."""
+
+    def __init__(self, reason: str, remedy: Remedy) -> None:
+        super().__init__(reason)
+        self.remedy = remedy
 
 
 class SignedOffer(Struct, frozen=True, rename="pascal"):
@@ -119,9 +131,7 @@ def read_offer(partner: Partner, answer: bytes, *, nonce: str, asker: str, now: 
     if (offer.trust_domain, offer.asker) != (partner.trust_domain, asker):
         raise ValueError(f"the answer is of {offer.trust_domain}, or for another cluster")
     if before.cluster_id not in ("", offer.cluster_id):
-        raise ValueError(
-            "it is another CA with the same trust domain; if that is intended, add its string with -replace"
-        )
+        raise WrongAnswer("it is another CA with the same trust domain", _NEW_STRING.given("only if that is intended"))
     # The highest count stays, so a new cluster from an old backup brings no withdrawn root back.
     counts = dict(before.withdrawals)
     counts |= {name: max(count, counts.get(name, 0)) for name, count in offer.withdrawals.items()}
@@ -186,8 +196,9 @@ def _verified(answer: bytes, known: Remote, nonce: str) -> tuple[_Offer, tuple[s
             return msgspec.json.decode(signed.offer, type=_Offer), tuple(map(fingerprint, signers.certificates))
     except ValueError, RecursionError:
         raise ValueError("the answer is not that of a caserver") from None
-    raise ValueError(
-        "the answer is signed with an unknown cluster secret; if the partner has changed it, add its new string with -replace"
+    raise WrongAnswer(
+        "the answer is signed with an unknown cluster secret",
+        _NEW_STRING.given("only if the partner confirms that it has a new secret or a new cluster"),
     )
 
 

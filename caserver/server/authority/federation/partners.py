@@ -17,6 +17,7 @@ from caserver.pki.certificates import der_fingerprint, load_certificate, public_
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe import check_service_name, domain_of, foreign_domain_problem
 from caserver.pki.spiffe_bundle import Contents, Owner, other_domains, own_roots, read_file
+from caserver.remedies import run
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, left_out, normalized, stored
 from caserver.server.authority.federation.offers import FetchResult, leaf_domains
@@ -93,9 +94,11 @@ class Partners:
         services = None if request.services is None else _checked(request.services)
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await _commit(attempt, command, "removed" if services is None else "changed")
-        has_lost = set(present.services) - set(services or ())
+        lost = set(present.services) - set(services or ())
+        if services is not None:  # a mistyped name has no program
+            lost &= _live_services(state, now)
         unknown = _unknown_services(state, services or (), now)
-        return PartnerChanged(index, (*(_removal_warnings(domain) if has_lost else ()), *unknown))
+        return PartnerChanged(index, (*(_removal_warnings(domain, sorted(lost)) if lost else ()), *unknown))
 
 
 async def _commit(attempt: Attempt, command: PartnerCommand, event: str) -> int:
@@ -177,9 +180,12 @@ def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted(set(services)))
 
 
+def _live_services(state: CAState, now: int) -> set[str]:
+    return {name for batch in unexpired(state.ledger, now) for name in batch.services}
+
+
 def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> Iterator[Note]:
-    live = {name for batch in unexpired(state.ledger, now) for name in batch.services} if services else set()
-    if names := sorted(set(services) - live):
+    if services and (names := sorted(set(services) - _live_services(state, now))):
         yield Note(
             NoteCode.NO_LIVE_LEAF,
             f"{first_few(names)} {'have' if names[1:] else 'has'} no live leaf; if you expected one, check the name",
@@ -195,14 +201,14 @@ def _withdrawn(partner: Partner) -> set[str]:
     return {name for name, count in partner.remote.withdrawals if count % 2} if partner.remote else set()
 
 
-def _removal_warnings(domain: str) -> Iterator[Note]:
+def _removal_warnings(domain: str, services: list[str]) -> Iterator[Note]:
     yield Note(
         NoteCode.PARTNER_CONNECTIONS_STAY_OPEN,
-        "open connections stay open, so restart the services that the partner may have called",
+        f"open connections stay open, so restart the services that the partner may have called: {first_few(services)}",
     )
     yield Note(
         NoteCode.PARTNER_FILE_ENDS,
-        f"take federated/{domain}.pem out of the configuration of programs: it trusts nobody now, and is gone after a reboot",
+        f"take federated/{domain}.pem out of the configuration of {first_few(services)}: there, it trusts nobody now, and is gone after a reboot",
         partner=domain,
     )
 
@@ -249,18 +255,18 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
         yield Note(
             NoteCode.PARTNER_HAS_UPSTREAM,
             f"its roots belong to the trust domain {first_few(upstreams)}, which can then sign the identities of {domain}. "
-            f"Unless that is its upstream CA, the name or the file is wrong; then run: caserver partners remove {domain}",
+            "Unless that is its upstream CA, the name or the file is wrong",
             partner=domain,
             upstreams=upstreams,
-        )
+        ).with_remedy(run("partners remove", domain).given("if so"))
     yield from _unknown_services(state, named, now)
     yield from filter(None, [bundle_problem(state, [partner])])
     if partner.remote is not None and partner.remote.confirmed is None:
         yield Note(
             NoteCode.PARTNER_DOES_NOT_TRUST_YET,
-            "it does not trust this cluster yet; give it the output of: caserver partners string",
+            "it does not trust this cluster yet",
             partner=domain,
-        )
+        ).with_remedy(run("partners string", to="get the line that its operator must add"))
     theirs = {*map(public_key_der, roots)}
     if any(public_key_der(load_certificate(each.pem)) in theirs for each in state.roots):
         yield Note(

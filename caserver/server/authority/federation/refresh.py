@@ -68,10 +68,14 @@ class _Progress:
 
     fetcher: Fetcher
     fetched_at: int = 0
-    error: str = ""
+    fault: Fault | None = None
     failing_since: float | None = None
     behind_since: float | None = None
     changed_at: deque[float] = field(default_factory=lambda: deque(maxlen=RESTLESS_CHANGES))
+
+    @property
+    def error(self) -> str:
+        return self.fault.text if self.fault else ""
 
     def is_restless(self, now: float) -> bool:
         return len(self.changed_at) == RESTLESS_CHANGES and now - self.changed_at[0] < RESTLESS_WITHIN
@@ -109,7 +113,7 @@ class Refresh:
                     fault._replace(reason=f"{partner.trust_domain}: {fault.reason}")
                 )
         if not named:
-            return tuple(Fault(code, "see: caserver partners") for code in found)
+            return tuple(Fault(code, "a partner is out of step", run("partners", to="see which one")) for code in found)
         return tuple(same[0]._replace(reason="; ".join(fault.reason for fault in same)) for same in found.values())
 
     def _staleness(self, partner: Partner) -> Fault | None:
@@ -119,7 +123,7 @@ class Refresh:
         )
         progress = self._progress.get((partner.trust_domain, partner.added_at))
         if progress and self._has_lasted(progress.failing_since, FAILING_FOR):
-            return stale(progress.error)
+            return progress.fault
         if partner.is_from_backup:
             return None if partner.endpoint.urls else stale("its file came from a backup", replace)
         if partner.remote is None and (foreign := _foreign_root(partner.bundle.roots, partner.trust_domain)):
@@ -162,36 +166,39 @@ class Refresh:
         progress = self._progress[key]
         while (partner := self._partner(key)) is not None:
             began = self._clock.monotonic()
-            error = await self._attempt(partner, progress)
-            if error != progress.error and error:
-                _log.warning("cannot fetch the whole bundle of a partner", partner=key[0], error=error)
-            elif error != progress.error:
+            fault = await self._attempt(partner, progress)
+            if fault != progress.fault and fault:
+                _log.warning("cannot fetch the whole bundle of a partner", partner=key[0], error=fault.text)
+            elif fault != progress.fault:
                 _log.info("fetched the bundle of a partner again", partner=key[0])
             partner = self._partner(key) or partner
-            progress.error = error
-            progress.failing_since = _since(progress.failing_since, began, lasts=bool(error))
+            progress.fault = fault
+            progress.failing_since = _since(progress.failing_since, began, lasts=bool(fault))
             progress.behind_since = _since(progress.behind_since, began, lasts=bool(arrears(self._log.state, partner)))
             await self._clock.sleep(max(interval(partner), RESTLESS_EVERY if progress.is_restless(began) else 0))
 
-    async def _attempt(self, partner: Partner, progress: _Progress) -> str:
-        """Fetch and store a bundle; return why that failed or what is left out, or an empty text."""
+    async def _attempt(self, partner: Partner, progress: _Progress) -> Fault | None:
+        """Fetch and store a bundle; return why that failed or what is left out."""
         try:
             result = await progress.fetcher.fetch(partner, self._log.state)
             bundle, remote = result.bundle, result.remote
             if (bundle, remote) != (partner.bundle, partner.remote) or partner.is_from_backup:
                 at = epoch_seconds(self._clock)
                 await commit(self._log, RefreshPartner(at, partner.trust_domain, partner.added_at, bundle, remote))
-        except (FetchFailed, CaserverError) as exc:
-            return str(exc)
+        except FetchFailed as exc:
+            return exc.fault
+        except CaserverError as exc:
+            return Fault.of("PartnerBundleStale", exc)
         except Exception:  # noqa: BLE001 - no answer of a partner may stop this server; logged with its traceback
             _log.exception("cannot read the bundle of a partner", partner=partner.trust_domain)
-            return "internal error, see the log of the leader"
+            return Fault("PartnerBundleStale", "internal error", outside("read the log of the leader"))
         if (bundle.roots, bundle.jwt_keys) != (partner.bundle.roots, partner.bundle.jwt_keys):
             counts = {"roots": len(bundle.roots), "jwt_keys": len(bundle.jwt_keys)}
             _log.info("the bundle of a partner has changed", partner=partner.trust_domain, **counts)
             progress.changed_at.append(self._clock.monotonic())
         progress.fetched_at = epoch_seconds(self._clock)
-        return printable(result.fault)
+        tell = outside(f"tell the operator of {partner.trust_domain}")
+        return Fault("PartnerBundleStale", printable(result.fault), tell) if result.fault else None
 
 
 def _since(before: float | None, now: float, *, lasts: bool) -> float | None:
