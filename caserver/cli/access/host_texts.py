@@ -151,7 +151,9 @@ def _absence(host: HostAnswer, now: datetime | None) -> str:
     seconds = seconds_since(host.get("AwaySince"), now)
     if host.get("RunsOnce"):
         return "it has run with -once" + ("" if seconds is None else f", {span(max(seconds, 0))} ago")
-    return _ABSENCES.get(presence, "") + ("" if seconds is None else f" for {span(max(seconds, 0))}")
+    return _ABSENCES.get(presence, "") + (
+        "" if seconds is None else f"; its last known contact was {span(max(seconds, 0))} ago"
+    )
 
 
 def _counted_as(host: HostAnswer, state: str) -> str:

@@ -26,6 +26,7 @@ from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_serv
 from caserver.server.holders.doubts import Doubts
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import CACHED_LEAF, UNKNOWN, Holder, Kind, read_holder, read_ledger_name
+from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.processes import Processes
@@ -54,6 +55,7 @@ def count_holders(
     now: int,
     complete: Collection[str] = (),
     contacts: Collection[ContactRecord] = (),
+    may_sign: MaySign = lambda _token, _service: True,
 ) -> Steps[None]:
     """Fill a census that has only the facts of pods and of this server.
 
@@ -61,7 +63,7 @@ def count_holders(
     ``complete`` are roots whose leaves are known to have had receipts; they need no comparison with the ledger.
     """
     calls = lost_hosts.latest_calls(contacts) if state.restored_index else []
-    count = _Count(census, state, now, lost_hosts.rejoined(state, calls))
+    count = _Count(census, state, now, lost_hosts.rejoined(state, calls), may_sign)
     yield from count.read_receipts(receipts, heard)
     yield from count.read_ledger(complete)
     yield from count.read_stranded()
@@ -80,13 +82,15 @@ def count_holders(
 class _Count:
     """The work on one census."""
 
-    def __init__(self, census: Census, state: CAState, now: int, rejoined: dict[str, str]) -> None:
+    def __init__(self, census: Census, state: CAState, now: int, rejoined: dict[str, str], may_sign: MaySign) -> None:
         self._census, self._state, self._now = census, state, now
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
         self._roots = KnownRoots(state)
         self._renamed = successors(state.acl) | rejoined
-        self._processes = Processes(state, census.coverage, self._renamed, now, census.records_began_at)
+        self._processes = Processes(
+            state, census.coverage, self._renamed, now, census.records_began_at, may_sign=may_sign
+        )
         self._remembered = set[tuple[_Key, int]]()  # with the index of each leaf under a root that has left
         self._holders: dict[str, Holder] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service

@@ -34,6 +34,6 @@ class Doubts(Struct):
         if "" in causes:
             reasons.append(
                 "some leaves have no record of their holders, and may belong to pods, or come from an earlier release; when all programs "
-                f"have new leaves, run `caserver holders dismiss '{UNKNOWN.text}'`"
+                f"have new leaves, end this doubt with `caserver holders dismiss '{UNKNOWN.text}'`"
             )
         return reasons

@@ -14,7 +14,8 @@ from caserver.server.holders.contacts import LINGER, WITHOUT_TOKEN, ContactRecor
 from caserver.server.holders.deleted import lacks_service
 from caserver.server.holders.failures import StoredFailures
 from caserver.server.holders.holding import Process, process_id
-from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
+from caserver.server.holders.identity import UNKNOWN, Holder, Kind, read_holder
+from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Coverage, LastSeen, LastSeenTable, Presence
 from caserver.server.holders.reasons import Reason
@@ -30,7 +31,14 @@ class Processes:
     """Joins reports, contacts and the decisions of operators for one census."""
 
     def __init__(
-        self, state: CAState, coverage: Coverage, renamed: Mapping[str, str], now: int, records_began_at: float
+        self,
+        state: CAState,
+        coverage: Coverage,
+        renamed: Mapping[str, str],
+        now: int,
+        records_began_at: float,
+        *,
+        may_sign: MaySign,
     ) -> None:
         """``renamed`` has the present ID of each host whose machine has joined again."""
         self._state = state
@@ -38,6 +46,7 @@ class Processes:
         self._renamed = renamed
         self._now = now
         self._records_began_at = records_began_at
+        self._may_sign = may_sign
         self._failures = StoredFailures(state)
         self.seen = LastSeenTable()
         self._calls = CallsWithoutToken()
@@ -114,7 +123,17 @@ class Processes:
             return replace(process, retired=Reason.REMOVED)
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
-        return process
+        return self._by_permission(process, report, holder)
+
+    def _by_permission(self, process: Process, report: Reported, holder: Holder) -> Process:
+        """Let a connected agent fail whose token no longer allows its service. The servers drop its further reports."""
+        acl = self._state.acl
+        token = acl.tokens.get(holder.account) if holder.kind is Kind.TOKEN and acl.mode and acl.mode.enabled else None
+        if token is None or process.id or not process.is_listed:
+            return process
+        if token.is_expired(self._now) or self._may_sign(holder.account, report.service):
+            return process
+        return replace(process, report=replace(report, obstacle=Reason.NO_GRANT, seen_at=self._now))
 
     def _with_listing(self, report: Reported, caller: Holder) -> tuple[Reported, ContactRecord | None]:
         """Return a report as it counts, and the list of services of its process.

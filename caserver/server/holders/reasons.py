@@ -63,7 +63,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.OLD_LIBRARY: (
         "its Python cannot use a chain with ML-DSA",
         outside(
-            "use a Python with OpenSSL 3.5 or later for the program that has an Identity, or for the agent that runs `check`"
+            "use a Python with OpenSSL 3.5 or later for the program that has an Identity, or for the agent that runs `check`; its openssl.cnf must allow ML-DSA"
         ),
     ),
     Obstacle.NOT_LOADED: (

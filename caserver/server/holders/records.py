@@ -90,6 +90,7 @@ class Records(ABC):
         self._tallies = Tallies(self._process)
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
+        self._may_sign = may_sign
         self._pods = PodTable(may_sign)
         self._reports = ReportTable(clock)
         self._contacts = ContactTable()
@@ -306,6 +307,7 @@ class Records(ABC):
             restored_at=restored_at,
             now=now,
             complete=complete,
+            may_sign=self._may_sign,
             contacts=[*self._contacts],
         )
         await in_turns(self._clock, steps)

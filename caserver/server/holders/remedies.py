@@ -126,7 +126,21 @@ def _of_refused_service(finding: FullFinding, host: Host | None, problem: str, r
                 .given("if the name is mistyped")
                 .otherwise(remedy, remedy.steps[0].condition or "if the service has ended")
             )
+    else:
+        problem, remedy = _of_lost_permission(finding)
     return problem, remedy
+
+
+def _of_lost_permission(finding: FullFinding) -> tuple[str, Remedy]:
+    """Word a service that a token no longer allows, as after the deletion of a policy."""
+    token = read_holder(finding.holder).account
+    grant = run("tokens update", token, f"-append-service-identity={finding.service}")
+    grant = grant.given("if the token should have this service").otherwise(outside("correct the policy that denies it"))
+    sender = "signer" if finding.is_secret else "agent"
+    ending = outside(f"remove it from its {sender}, or stop that {sender} if it has no other")
+    return "its token no longer has service:write for this service, so it gets no new leaf", grant.otherwise(
+        ending, "if the service has ended"
+    )
 
 
 def _of_single_fetch(finding: FullFinding) -> tuple[str, Remedy]:

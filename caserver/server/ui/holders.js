@@ -35,7 +35,7 @@ const TONES = { failing: 'bad', offline: 'warn' };
 
 /** The state of a holder or host in one word. For one that is offline, its last contact follows. */
 export const state = (word, contact) => [h('span', { class: TONES[word] }, word),
-  word === 'offline' && contact && h('small', null, 'since ', stamp(Date.parse(contact)))];
+  word === 'offline' && contact && h('small', null, 'last known contact ', stamp(Date.parse(contact)))];
 
 /** The table of `caserver holders`. */
 export function problemTable(holders, label = 'Holders with a problem') {

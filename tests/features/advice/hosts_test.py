@@ -1,5 +1,7 @@
 """Hosts whose last service ends, and hosts that are out of contact. An agent cannot run without a service."""
 
+import json
+
 import pytest
 
 from caserver.health.cluster import check_hosts
@@ -61,6 +63,29 @@ async def test_the_only_service_of_an_agent_with_a_token_is_denied(place):
     await place.wait(10)
 
     await Operator(place, stopping(db), wrong(REMOVES), facts=["agent has no other service"]).repair()
+
+
+async def test_the_token_of_a_running_agent_has_lost_its_policy(place):
+    await place.run("""caserver policies create batch '-rules=service "batch" { policy = "write" }'""")
+    token = json.loads(await place.run("caserver tokens create -policy-name=batch -format=json"))
+    holder = await place.fleet.holder("batch", token["SecretID"], token["AccessorID"])
+    agent = await place.fleet.reporting(holder, configured=("batch",))
+    await place.run("caserver policies delete batch")
+    await place.wait(10)
+    operator = Operator(place, wrong(REMOVES), facts=["token should have this service"])
+
+    await operator.repair()
+
+    assert operator.typed == [f"caserver tokens update {token['AccessorID']} -append-service-identity=batch"]
+    assert (await agent.renew()).status == 200
+
+
+async def test_an_expired_invitation_is_replaced(place):
+    line = "caserver invite cache-1 -service=cache -ttl=1m"
+    await place.run(line)
+    await place.clock.advance(61)
+
+    await Operator(place, Hand("with -ensure", lambda: f"{line} -ensure"), wrong("another name")).achieve(line)
 
 
 @pytest.mark.parametrize("is_needed", [True, False])

@@ -33,7 +33,7 @@ def test_only_a_connected_host_is_current_and_machines_that_end_by_themselves_ar
         "spot-4  80000000  web       failing  no       web: it fails",
         "db      10000000  web       current  no       -",
         "new     40000000  web       offline  no       it may still reconnect after a change among the servers",
-        "off     20000000  web       offline  no       its agent is out of contact for 3m",
+        "off     20000000  web       offline  no       its agent is out of contact; its last known contact was 3m ago",
         "old     30000000  web       offline  no       it has shut down, or was dismissed",
     ]
     assert re.sub(r" -http-addr=\S+", "", notes).splitlines()[:2] == [
@@ -59,7 +59,7 @@ def test_a_connected_host_without_a_check_is_named(capsys):
 def test_one_host_is_shown_with_the_beginning_of_its_absence(capsys):
     shown = " ".join(answered(capsys, "hosts read off", FLEET, FLEET)[0].split())
 
-    assert "State: offline; its agent is out of contact for 3m" in shown
+    assert "State: offline; its agent is out of contact; its last known contact was 3m ago" in shown
     assert "Presence: away since 2026-11-23 11:57:00" in shown
 
 
