@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -17,7 +18,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, ErrorCode, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
-from caserver.remedies import run
+from caserver.remedies import outside, run
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
@@ -61,6 +62,7 @@ from caserver.server.state.views.hosts import check_name, find_host
 USES_MAX = 10_000  # of one join token
 _GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
 _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
+_REPLACE_EXPIRED = outside("that join token has expired, so repeat the command with -ensure, which replaces it")
 
 
 class Hosts:
@@ -90,7 +92,11 @@ class Hosts:
         _check_services(request.services)
         check_description(request.description)
         if request.name is not UNSET:
-            check_name(state.acl, request.name, request.host_id)
+            # A deletion would fail once the leader has removed the expired join token.
+            is_expired = any(
+                not each.uses and (each.expires_at or inf) <= now for each in state.acl.hosts_named(request.name)
+            )
+            check_name(state.acl, request.name, request.host_id, _REPLACE_EXPIRED if is_expired else None)
         uses = 1 if request.uses is UNSET else request.uses
         if not 1 <= uses <= USES_MAX:
             raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")

@@ -9,7 +9,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import Conflict, InvalidRequest, NotFound
-from caserver.remedies import outside, run
+from caserver.remedies import Remedy, outside, run
 from caserver.server.state.machine.removals import bars_of
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import Host, Principal
@@ -41,7 +41,7 @@ def is_host_name(text: str) -> bool:
     return len(text) <= NAME_MAX and bool(_NAME.fullmatch(text)) and not _ID.fullmatch(text.lower())
 
 
-def check_name(acl: ACLState, name: str, host_id: str) -> None:
+def check_name(acl: ACLState, name: str, host_id: str, if_taken: Remedy | None = None) -> None:
     """Raise InvalidRequest or Conflict unless the host with this ID may get this name."""
     if not is_host_name(name):
         raise InvalidRequest(
@@ -51,7 +51,7 @@ def check_name(acl: ACLState, name: str, host_id: str) -> None:
     if others := sorted(each.id for each in acl.hosts_named(name) if each.id != host_id):
         free = run("hosts delete -rejoin", others[0], to="free the name")  # without -rejoin, it would stay barred
         remedy = outside("choose another name").otherwise(free, "if that host is gone or was installed anew")
-        raise Conflict(f'a host or join token has the name "{name}" already').with_remedy(remedy)
+        raise Conflict(f'a host or join token has the name "{name}" already').with_remedy(if_taken or remedy)
 
 
 def with_oldest_agent(hosts: Iterable[Host]) -> list[str]:
