@@ -18,6 +18,8 @@ from caserver.server.state.stored.sealed import KEY_ID_BYTES
 
 MAC_BYTES = 32
 _MAC = "mac"
+# A first secret that the other servers lack would cut this server off.
+PUT_BACK = "put the former secret back as the first one; only if the other servers have the new one first, list the former secret behind the new one"
 _SAME_RELEASE = "use the release that wrote it"
 
 
@@ -30,7 +32,7 @@ class KeyNotConfigured(Unreadable):
 
     def __init__(self, problem: str) -> None:
         super().__init__(
-            f"{problem}: list the former secret behind the new one. If it is lost, or the file is damaged, move the files "
+            f"{problem}: {PUT_BACK}. If it is lost, or the file is damaged, move the files "
             "out of data_dir and start with -rejoin (for a single server, restore a backup)"
         )
         self.problem = problem

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Any
 
 from caserver.errors import Corrupt
+from caserver.server.keys.file_keys import PUT_BACK
 from caserver.server.keys.key_ids import KeyIDs
 from caserver.server.raft.engine import Engine
 from caserver.server.raft.entries import COMMAND, Entry
@@ -42,8 +43,7 @@ class StoredKeys[State]:
         if missing:
             raise Corrupt(
                 f"the data directory holds secrets sealed with key {', '.join(missing)}, which is not among the "
-                f"configured cluster_secret keys ({', '.join(self._held)}): list the former secret behind the new one "
-                "until `caserver secret` says that it may go"
+                f"configured cluster_secret keys ({', '.join(self._held)}): {PUT_BACK}, until `caserver secret` says that it may go"
             )
 
     def hold(self, keys: KeyIDs) -> None:
