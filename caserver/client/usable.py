@@ -32,7 +32,7 @@ def library_problem(leaf: Leaf) -> str:
         return ""
     return (
         f"the chain of {leaf.service} uses ML-DSA, which {own_library().version} in this Python lacks; "
-        "run the program on a Python with OpenSSL 3.5 or later"
+        "run the program on a Python with OpenSSL 3.5 or later, whose openssl.cnf allows ML-DSA"
     )
 
 

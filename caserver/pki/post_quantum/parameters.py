@@ -7,7 +7,7 @@ from typing import NamedTuple
 MLDSA = "mldsa"  # as PrivateKeyType
 CLASSICAL = "ec"  # as LeafKeyType: a key on P-256
 HYBRID_GROUP, HYBRID_GROUP_ID = "X25519MLKEM768", 0x11EC  # the post-quantum key exchange of TLS
-NEWER_LIBRARY = "install caserver from its package, or run it on a Python with OpenSSL 3.5 or later"
+NEWER_LIBRARY = "install caserver from its package, or run it on a Python with OpenSSL 3.5 or later, whose openssl.cnf allows ML-DSA"
 KNOWN_VERSIONS = (
     "ML-DSA works with OpenSSL 3.5 and later and with Go 1.27; it fails with OpenSSL 3.0, Go 1.26, Java 17 and Java 25"
 )
