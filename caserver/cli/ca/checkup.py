@@ -12,7 +12,7 @@ from caserver.cli.ca import older_facts
 from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, NO_TOKENS, may_lack_root, why_no_root
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API
+from caserver.cli.calls.api import API, CallFailed
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
@@ -162,6 +162,8 @@ def _check_of(result: CheckResult) -> Check:
 def _refusal(failure: CommandFailed) -> Check:
     remedy = outside("try again, with a token that has operator:read in -token-file")
     if is_unknown_token(failure.__cause__):
+        if isinstance(failure, CallFailed) and failure.api.other_token:
+            remedy = outside(failure.api.other_token).otherwise(remedy)
         restore = runbook("restore", to="bring the data back")
         remedy = remedy.otherwise(restore, "only if the token is right and the servers have started empty")
     return Check("CA", str(failure), str(remedy))

@@ -20,7 +20,7 @@ from caserver.commands import TOKEN_FILES, TOKENS
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
-from caserver.errors import COMMANDS
+from caserver.errors import COMMANDS, ErrorCode
 
 API_FLAGS: tuple[Flag, ...] = (
     Flag("ca-file", "File with the CA certificates to verify the server with. Also CASERVER_CACERT.", kind=Kind.READ),
@@ -67,6 +67,8 @@ class CallFailed(ActionFailed):
     def __init__(self, action: Phrase | None, cause: ClientError, api: API) -> None:
         super().__init__(action, _with_own_flags(cause))
         self.api = api
+        if cause.code is ErrorCode.UNKNOWN_TOKEN and api.other_token:
+            self.cause.remedy = api.other_token
 
 
 class API:
@@ -96,6 +98,7 @@ class API:
             settings = replace(settings, token=None)
         elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
+        self.other_token = _other_token(parsed, environ) if with_token else ""  # the remedy if the token is unknown
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
         for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens):
             complain(warning(text))
@@ -189,6 +192,15 @@ def token_file(parsed: Parsed, environ: Mapping[str, str]) -> str:
 
 def _first_set(names: Sequence[str], environ: Mapping[str, str]) -> str:
     return next(filter(environ.get, names), "")
+
+
+def _other_token(parsed: Parsed, environ: Mapping[str, str]) -> str:
+    """Return how to use the token of another variable, such as that of admin.env; empty if none is overridden."""
+    used, *others = [name for name in parsed.token_variables if environ.get(name)] or [""]
+    others = [name for name in others if environ[name] != environ[used]]
+    if not others or parsed.text("token") or parsed.text("token-file"):
+        return ""
+    return f"to send the token of {others[0]}, unset {used}, which overrides it"
 
 
 def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | None) -> Iterator[str]:
