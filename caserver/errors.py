@@ -13,7 +13,7 @@ from typing import Self
 
 from caserver.remedies import Remedy, outside, run
 
-COMMANDS = "commands"  # a value of any error: the commands in its remedy, one in each line
+COMMANDS = "commands"  # a value of any error or note: the commands in its remedy; an error has one in each line
 
 
 class ErrorCode(StrEnum):

@@ -6,9 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Self
 
 from caserver.common.note_codes import NoteCode
+from caserver.errors import COMMANDS
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Coded
+    from caserver.remedies import Remedy
 
 NoteValue = str | int | bool | list[str] | None
 LISTED_MAX = 100  # names in a value, so that an answer stays small in a large fleet
@@ -29,6 +31,11 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
         note.code = code
         note.values = {name: value[:LISTED_MAX] if isinstance(value, list) else value for name, value in values.items()}
         return note
+
+    def with_remedy(self, remedy: Remedy) -> Self:
+        """Return the note with a remedy at its end. The value ``commands`` lets the command line add the user's flags."""
+        commands = {COMMANDS: list(remedy.commands)} if remedy.commands else {}
+        return type(self)(self.code, f"{self}; {remedy}", **self.values, **commands)
 
     def __reduce__(self) -> tuple[object, ...]:
         return Note, (self.code, str(self)), vars(self)
@@ -56,7 +63,7 @@ class Note(str):  # noqa: SLOT000 - copy and pickle need the dictionary
         """A key that is equal for notes that state the same, however they are worded."""
         if self.code is NoteCode.OTHER:
             return str(self)
-        return f"{self.code} {sorted(self.values.items())}"
+        return f"{self.code} {sorted(each for each in self.values.items() if each[0] != COMMANDS)}"
 
     def value(self, name: str) -> str:
         """Return a value as text; empty if it is absent or null."""

@@ -39,11 +39,10 @@ from caserver.pki.paths import leaf_refusal, refusal
 from caserver.pki.post_quantum.parameters import name_of_key
 from caserver.pki.sizes import is_full
 from caserver.pki.spiffe import ServiceID, is_chosen, parse_service_uri
+from caserver.remedies import Remedy, outside, run
 
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
-_GET_LEAF = "caserver cert -cert-out=leaf.crt -key-out=leaf.key"
-_BY_HAND = "If a workload agent manages it, read the agent's log. Otherwise run:"  # which gives no names of a host
 _UNREACHED = "FormerRootsUnreached"
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 
@@ -238,7 +237,10 @@ def check_certificate(
     checks = [_check_name(leaf, bundle, now)]
     if not checks[0].remedy:
         service = parse_service_uri(uri_sans(leaf)[0]).service
-        renewal = f"get a new leaf, and let the service load it. {_BY_HAND} {_GET_LEAF} {last_argument(service)}"
+        renewal = outside(
+            "get a new leaf, and let the service load it. If a workload agent manages it, read the agent's log"
+        )
+        renewal = renewal.otherwise(_new_leaf(service), "otherwise")  # that leaf lacks the names of a host
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
         verified = server_name or (host if host_names(leaf) else "")
         checks += [*check_service_names([service]), *_check_server_name(leaf, verified)]
@@ -274,7 +276,7 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
     usage = extension(leaf, x509.KeyUsage)
     if usage is not None and (usage.key_cert_sign or usage.crl_sign):
         problem = f"the leaf of {service.service} may sign certificates or CRLs, so SPIFFE libraries reject it"
-        return Check("leaf", problem, f"get a leaf of this CA: {_GET_LEAF} {last_argument(service.service)}", now)
+        return Check("leaf", problem, fails_at=now).with_remedy(_new_leaf(service.service, to="get a leaf of this CA"))
     names = f", with the names {', '.join(found)}" if (found := host_names(leaf)) else ""
     return Check("leaf", f"service {service.service} in datacenter {service.datacenter}{names}")
 
@@ -289,21 +291,27 @@ def _check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
     return [Check("server name", f"clients that verify {name} reject the leaf", remedy, is_warning=True)]
 
 
-def _check_time(leaf: x509.Certificate, now: datetime, renewal: str) -> Check:
+def _new_leaf(service: str, to: str = "") -> Remedy:
+    return run(f"cert -cert-out=leaf.crt -key-out=leaf.key {last_argument(service)}", to=to)
+
+
+def _check_time(leaf: x509.Certificate, now: datetime, renewal: Remedy) -> Check:
     begins, ends = leaf.not_valid_before_utc, leaf.not_valid_after_utc
     if now < begins:
         problem = f"the leaf is not valid before {format_time(begins)}; for the CA it is {format_time(now)}"
-        return Check("validity", problem, "one CA server had a wrong clock: run NTP on all, then " + renewal, now)
+        return Check("validity", problem, fails_at=now).with_remedy(
+            outside("one CA server had a wrong clock: run NTP on all").then(renewal)
+        )
     if now > ends:
-        return Check("validity", f"the leaf expired at {format_time(ends)}", renewal, ends)
+        return Check("validity", f"the leaf expired at {format_time(ends)}", fails_at=ends).with_remedy(renewal)
     if now > ends - (ends - begins) / 10:  # caserver renews earlier
         problem = f"the leaf expires at {format_time(ends)}, and the service has not loaded the next one"
-        return Check("validity", problem, renewal, ends)
+        return Check("validity", problem, fails_at=ends).with_remedy(renewal)
     return Check("validity", f"valid until {format_time(ends)}")
 
 
 def _check_chain(
-    leaf: x509.Certificate, given: Sequence[x509.Certificate], bundle: TrustBundle, now: datetime, renewal: str
+    leaf: x509.Certificate, given: Sequence[x509.Certificate], bundle: TrustBundle, now: datetime, renewal: Remedy
 ) -> Check:
     """Compare the roots to which the given chain leads with those to which the complete one leads."""
     if given[0] != leaf:
@@ -315,10 +323,12 @@ def _check_chain(
     if own is None:
         issuer = leaf.issuer.rfc4514_string()
         problem = f"this CA no longer knows the issuer {issuer}: its root was removed, or the chain is incomplete"
-        return Check("chain", problem + bundle.unless_namesake, renewal, now)
+        return Check("chain", problem + bundle.unless_namesake, fails_at=now).with_remedy(renewal)
     for root in bundle.roots:  # a withdrawal also removes the roots that have cross-signed the distrusted one
         if root.id in bundle.distrusted and own in (root, *bundle.accepting([load_certificate(root.pem)], known, now)):
-            return Check("chain", f"services reject the leaf after the withdrawal of the distrusted {root}", renewal)
+            return Check(
+                "chain", f"services reject the leaf after the withdrawal of the distrusted {root}"
+            ).with_remedy(renewal)
     accepting = bundle.accepting([leaf], sent, now)
     roots = [load_certificate(root.pem) for root in bundle.roots]
     whole = one_path(
@@ -330,13 +340,19 @@ def _check_chain(
     if missing := [str(root) for root in complete if root not in accepting]:
         who = f"services that know only {' or '.join(missing)}" if accepting else "all services"
         problem = f"an intermediate certificate is missing or expired: {who} reject the leaf"
-        return Check("chain", problem, f"give the service the whole file with all certificates, or {renewal}", now)
+        return Check("chain", problem, fails_at=now).with_remedy(
+            outside("give the service the whole file with all certificates").otherwise(renewal)
+        )
     found = _check_paths(given, accepting, roots, now, renewal)
     return found or Check("chain", f"leads to the {'active' if own.active else 'former'} {own}")
 
 
 def _check_paths(
-    given: Sequence[x509.Certificate], accepting: list[Root], roots: list[x509.Certificate], now: datetime, renewal: str
+    given: Sequence[x509.Certificate],
+    accepting: list[Root],
+    roots: list[x509.Certificate],
+    now: datetime,
+    renewal: Remedy,
 ) -> Check | None:
     """Apply the rules of Go and Java to a complete chain."""
     leaf, sent = given[0], [each for each in given[1:] if time_fault(each, now) is None]
@@ -344,7 +360,7 @@ def _check_paths(
         if fault := leaf_refusal(leaf, sent, [load_certificate(root.pem)]):
             return _strict_check("chain", root, fault, now)
     if fault := order_fault(given, roots, max(now, leaf.not_valid_before_utc)):
-        return Check("chain", f"{_WHOLE} reject the leaf: {fault}", renewal, now)
+        return Check("chain", f"{_WHOLE} reject the leaf: {fault}", fails_at=now).with_remedy(renewal)
     return _library_check("chain", sent, roots, extension(leaf, x509.SubjectAlternativeName) or ())
 
 

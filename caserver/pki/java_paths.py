@@ -39,6 +39,7 @@ from caserver.pki.java_names import (
 from caserver.pki.java_policies import policy_problems
 from caserver.pki.name_constraints import permits_name
 from caserver.pki.paths import limit_problems, policy_problem
+from caserver.remedies import run
 
 _POLICIES = {
     ExtensionOID.CERTIFICATE_POLICIES.dotted_string,
@@ -206,9 +207,9 @@ def csr_warnings(pem: str) -> tuple[Note, ...]:
     warning = Note(
         NoteCode.COMMON_NAME_LIKE_HOST,
         f"Java takes the common name {host.value} for a host name, and rejects leaves if the Name Constraints of a "
-        'higher CA exclude it; a name with a space is safe: caserver roots csr -subject="/CN=Mesh CA"',
+        "higher CA exclude it",
         name=str(host.value),
-    )
+    ).with_remedy(run('roots csr -subject="/CN=Mesh CA"', to="use a name with a space, which is safe"))
     return (warning,)
 
 

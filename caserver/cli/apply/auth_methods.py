@@ -20,6 +20,7 @@ from caserver.cli.apply.plan import Access, Declarations, Declared, Difference, 
 from caserver.cli.apply.token_access import own_token
 from caserver.cli.calls import routes
 from caserver.cli.frame.flags import CommandFailed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import counted
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
@@ -146,7 +147,7 @@ class AuthMethods(Kind[Method, Method]):
                 continue
             settings = difference.wanted.settings
             if settings.config.machine_claim and plan.cluster.level < MACHINES_LEVEL:
-                remedy = "upgrade all servers, and run `caserver upgrade finish`"
+                remedy = f"upgrade all servers, and run `{with_own_flags('caserver upgrade finish')}`"
                 difference.declared.block.fault("config", f"machine_claim needs cluster level {MACHINES_LEVEL}", remedy)
             order = steps(writer.present, settings, rule_edits(known, difference.wanted.rules))
             plan.writes += (Write(change, partial(writer.write, step)) for step in order.writes)

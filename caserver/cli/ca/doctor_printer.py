@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
-from operator import attrgetter
 from typing import NamedTuple
 
 from caserver.cli.ca.checkup import label
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.own_flags import with_own_flags_in
 from caserver.cli.printers.colour import Colour, padded, paint
 from caserver.cli.printers.output import counted, left, show
 from caserver.health.facts import Gap
@@ -70,7 +70,7 @@ def _verdict(checks: list[Check], unread: Mapping[str, Gap]) -> str:
 
 def _lines(checks: Sequence[Check], now: datetime) -> Iterator[str]:
     """Yield one line for each check. Neighbours with the same remedy share its line."""
-    for remedy, group in groupby(checks, attrgetter("remedy")):
+    for remedy, group in groupby(checks, lambda check: with_own_flags_in(check.remedy, check.commands)):
         for check in group:
             yield f"{padded(label(check), 6)}{check.name:13}{one_line(check.result)}{_when(check, now)}\n"
         if remedy:

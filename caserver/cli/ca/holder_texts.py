@@ -31,7 +31,7 @@ _ORDER = {state.value: place for place, state in enumerate(HolderState)}
 _VANISHED = "Only if the vanished machines no longer run, run: "
 _ASK_PARTNERS = (
     "The hosts of a partner do not report to these servers. Ask the operator of each partner whether they\n"
-    "have our present trust bundle. See: caserver partners"
+    "have our present trust bundle. See: "
 )
 NOBODY: HolderGroup = {"Total": 0, "Vanished": 0, "Named": []}  # in place of a group that an older server lacks
 
@@ -85,7 +85,7 @@ class HolderPrinter:
                 f"Nothing shows that these programs reload, so they may still use their old files: {titles(holders)}."
             )
         if report.get("UnablePartners"):
-            lines.append(_ASK_PARTNERS)
+            lines.append(_ASK_PARTNERS + with_own_flags("caserver partners"))
         if (working := report.get("KeepWorking", NOBODY))["Total"]:
             names = titles(working["Named"], working["Total"])
             lines.append(f"Not awaited, because these leaves were fetched once and keep working: {names}.")

@@ -13,6 +13,7 @@ from caserver.cli.files.out_files import output_file
 from caserver.cli.files.standard_streams import STANDARD_OUTPUT
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, format_flag, show, table
 from caserver.cli.printers.results import show_data
 from caserver.common.file_types import exists, is_file
@@ -131,7 +132,7 @@ def hosts_text(keyring: Keyring) -> str:
         printable(f"    {each['Name'] or each['ID']} ({', '.join(each['Services'])})") for each in hosts[:_HOSTS_SHOWN]
     ]
     if len(hosts) > _HOSTS_SHOWN:
-        lines.append(f"    and {len(hosts) - _HOSTS_SHOWN} more: caserver secret -format=json")
+        lines.append(f"    and {len(hosts) - _HOSTS_SHOWN} more: {with_own_flags('caserver secret -format=json')}")
     return "".join(f"{each}\n" for each in lines)
 
 

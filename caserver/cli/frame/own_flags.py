@@ -6,8 +6,13 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from typing import TYPE_CHECKING
 
 from caserver.common.text.quoting import printable, without_password
+from caserver.errors import COMMANDS
+
+if TYPE_CHECKING:
+    from caserver.common.answers.ca import Coded
 
 Given = Mapping[str, str | list[str] | bool]  # the values of flags, by name
 
@@ -39,6 +44,24 @@ def with_own_flags_in(remedy: str, commands: Iterable[str]) -> str:
         if remedy.endswith(command):
             remedy = remedy.removesuffix(command) + with_own_flags(command)
     return remedy
+
+
+def complete_notes(document: object) -> None:
+    """Give these flags to the commands that the steps and warnings of an answer advise. Their codes list the commands."""
+    if not (_GIVEN.get() and isinstance(document, dict)):
+        return
+    for name, member in document.items():
+        if isinstance(member, str) and (coded := document.get(f"{name}Code")):
+            document[name] = _completed(member, coded)
+        elif isinstance(member, list) and (codes := document.get(f"{name.removesuffix('s')}Codes")):
+            document[name] = [*map(_completed, member, codes, strict=True)]
+        else:
+            complete_notes(member)
+
+
+def _completed(text: str, coded: Coded) -> str:
+    commands = coded["Values"].get(COMMANDS)
+    return with_own_flags_in(text, commands) if isinstance(commands, list) else text
 
 
 def flag_words(given: Given, names: Iterable[str]) -> Iterator[str]:

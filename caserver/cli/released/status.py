@@ -16,6 +16,7 @@ from caserver.cli.ca.status_watch import READ_STATUS, follow, status_line, timed
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API
 from caserver.cli.frame.flags import Parsed
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.frame.waiting import pause
 from caserver.cli.printers.output import (
     escaped,
@@ -103,7 +104,9 @@ def status_text(document: CAStatus, now: datetime | None, revocation: Revocation
     if revocation and revocation["Finishes"]:
         lines += [f"{title:14}{text}" for title, text in revocation_facts(revocation)]
     elif document.get("Revoking"):
-        lines.append("Revocation    is unfinished; unless it is running, run: caserver revoke -continue")
+        lines.append(
+            "Revocation    is unfinished; unless it is running, run: " + with_own_flags("caserver revoke -continue")
+        )
     rows = [["Root", "Active", "Issuer", "Left", "Live leaves"]]
     for root in document["Roots"]:
         active, ends = "true" if root["Active"] else "false", left(root["NotAfter"], now)
@@ -129,7 +132,7 @@ def problems_text(document: CAStatus | LiveLeaves, now: datetime | None, total_a
     if (more := total_at_risk - len(at_risk)) > 0:
         lines.append(f"{more} more are at risk.")
     if lines:
-        parts.append("\n".join([*lines, "For the remedies, run: caserver doctor"]))
+        parts.append("\n".join([*lines, "For the remedies, run: " + with_own_flags("caserver doctor")]))
     return "".join(f"\n{each}\n" for each in parts)
 
 
@@ -147,7 +150,7 @@ def _former_root_text(root: RootStatus, now: datetime | None) -> str:
     short = root["ID"][:ROOT_ID_SHOWN]
     text = f"Root {short} is removed in {left(root['RemovedAt'] or '', now)}, because {root['KeptBecause']}.\n"
     if root["DistrustedAt"]:
-        text += f"Its key is compromised. Proxies accept it until you run: caserver roots withdraw {short}\n"
+        text += f"Its key is compromised. Proxies accept it until you run: {with_own_flags(f'caserver roots withdraw {short}')}\n"
     return text
 
 
@@ -173,7 +176,7 @@ def _rotation_text(rotation: RotationStatus, now: datetime | None) -> str:
     if unknown:
         lines.append(f"It is unknown who else is behind: {unknown}.")
     if moved < services:
-        lines.append("To see the others: caserver services -root=former")
+        lines.append("To see the others: " + with_own_flags("caserver services -root=former"))
     if rotation["Stalled"]:
         lines.append(f"It is held up: {rotation['Stalled']}.")
     if not rotation["CrossSigned"]:

@@ -30,6 +30,7 @@ from caserver.cli.files.secret_files import (
 )
 from caserver.cli.frame.failures import Action, worded
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.frame.waiting import monotonic, pause
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import conclude, narrate
@@ -204,7 +205,7 @@ class _Change:
             narrate(
                 self._parsed,
                 "Give a new machine string to future machines, and to those that have shut down: "
-                f"caserver invite -method={printable(name)}",
+                + with_own_flags(f"caserver invite -method={printable(name)}"),
             )
 
     def _begin(self, *, is_continued: bool) -> None:

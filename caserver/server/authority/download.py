@@ -33,7 +33,9 @@ REDIRECTS_MAX = 10  # as in Go
 _UNREACHABLE = {errno.ECONNREFUSED, errno.EHOSTUNREACH, errno.ENETUNREACH}
 _GZIP = b"\x1f\x8b"  # its first bytes
 _REDIRECTS = {301, 302, 303, 307, 308}
-_AT_LOWER_LEVEL = "redirects need cluster level 3; run `caserver upgrade finish`, or set JWKSURL to the target"
+_AT_LOWER_LEVEL = (
+    "redirects need cluster level 3; raise it with `caserver upgrade finish`, or set JWKSURL to the target"
+)
 _CLIENT_CERTIFICATE = (
     "its server asks for a client certificate, and then ends the connection. caserver sends no such certificate; "
     "use an address that needs none, or give the keys in JWKS"

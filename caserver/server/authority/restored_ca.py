@@ -15,7 +15,7 @@ from caserver.common.notes import Note
 from caserver.common.text.quoting import change_text
 from caserver.errors import CaserverError, Corrupt, InvalidArchive
 from caserver.health.faults import Fault
-from caserver.remedies import outside
+from caserver.remedies import outside, run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.rotation.plan_texts import name_warnings
 from caserver.server.authority.upkeep.signing_trials import SigningTrials
@@ -137,8 +137,10 @@ def _signing_warnings(before: CAState, after: CAState, result: TrialResult) -> I
             text += ". If a setting of the provider is outdated, correct it afterwards with `caserver config set`"
         yield Note(NoteCode.RESTORED_CA_CANNOT_SIGN, text, reason=fault.reason)
     elif result.unchecked and is_new:
-        text = f"it is unknown whether the restored CA can sign: {result.unchecked}; afterwards, run: caserver doctor"
-        yield Note(NoteCode.RESTORED_CA_UNTRIED, text, reason=result.unchecked)
+        text = f"it is unknown whether the restored CA can sign: {result.unchecked}"
+        yield Note(NoteCode.RESTORED_CA_UNTRIED, text, reason=result.unchecked).with_remedy(
+            run("doctor").given("afterwards")
+        )
 
 
 def _signer(state: CAState) -> tuple[object, ...]:

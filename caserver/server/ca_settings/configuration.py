@@ -228,7 +228,7 @@ def _patched(body: _Body, stored: CAConfiguration, formats: Formats) -> _Body:
     kept = {key: value for key, value in stored.given.items() if fold(key) in known}
     own = {fold(key) for key in OWN_ROOT_KEYS} if stays and stored.custody.own else set()
     faults = [
-        Fault(f"Config.{key}", "null does not replace your root", "run `caserver rotate` to generate one")
+        Fault(f"Config.{key}", "null does not replace your root", "only `caserver rotate` generates one")
         for key, value in body.config.items()
         if value is None and fold(key) in own
     ]

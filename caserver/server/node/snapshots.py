@@ -21,6 +21,7 @@ from caserver.common.notes import Note
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitFailed, CommitUnknown, InvalidArchive, Unavailable
+from caserver.remedies import run
 from caserver.server.acl.issuers.risks import stored_risks
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.restoration import require_keys
@@ -156,9 +157,9 @@ class Backups:
         if problems := [risk.problem for risk in stored_risks(after.acl) if risk not in known]:
             warning = Note(
                 NoteCode.LOGIN_RISKS_RETURN,
-                f"after the restore, {first_few(problems)}. Afterwards, get the remedy with: caserver doctor",
+                f"after the restore, {first_few(problems)}",
                 reasons=problems,
-            )
+            ).with_remedy(run("doctor", to="get the remedy").given("afterwards"))
             report += RestoreReport(warnings=(warning,))
         return report
 

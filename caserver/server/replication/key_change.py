@@ -12,6 +12,7 @@ from msgspec import Struct
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
+from caserver.remedies import run
 from caserver.server.raft.ports import KeyReport, Leadership
 from caserver.server.state.machine.sealing import keys_in_state, sealed_values
 from caserver.server.state.stored.login import HOST_METHOD, Host
@@ -227,9 +228,9 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[Note, ...]:
         Note(
             NoteCode.REPLACE_MACHINE_STRING,
             "Before the removal, give a new machine string to future machines, and to those that have shut down, because they "
-            f"know only the former CA: caserver invite -method={each}",
+            "know only the former CA",
             method=each,
-        )
+        ).with_remedy(run("invite", f"-method={each}", to="get it"))
         for each in machine_methods(state)
     )
     return files, Note(NoteCode.WAIT_FOR_HOSTS, hosts, behind=behind, joined=joined), *machines

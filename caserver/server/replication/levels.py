@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
 
 from caserver.common.text.fields import fold
 from caserver.common.text.pem import blocks
 from caserver.errors import Conflict, ErrorCode
 from caserver.pki.given_chain import refused_before_level_3
+from caserver.remedies import Remedy, outside, run
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, CAConfiguration
 from caserver.server.internode.releases import Release
 from caserver.server.raft.ports import Leadership
@@ -16,9 +18,6 @@ from caserver.server.state.stored.model import CAState
 
 CHAIN_LEVEL = 2
 LENIENT_CHAIN_LEVEL = 3
-
-_COMMAND = "caserver upgrade finish"
-_FINISH = f"run `{_COMMAND}`"
 
 
 def require_level(state: CAState, leadership: Leadership, level: int, feature: str) -> None:
@@ -56,13 +55,13 @@ def require_known(leadership: Leadership, level: int) -> None:
 
 
 def _refusal(problem: str, leadership: Leadership, level: int) -> Conflict:
-    return Conflict(f"{problem}: {steps_to(leadership, level)}").with_code(ErrorCode.CONFLICT, commands=_COMMAND)
+    steps = steps_to(leadership, level)  # scripts may match the released colon
+    return Conflict(f"{problem}: {steps}").with_code(ErrorCode.CONFLICT, commands=steps.command)
 
 
-def steps_to(leadership: Leadership, level: int) -> str:
+def steps_to(leadership: Leadership, level: int) -> Remedy:
     """Return the steps that bring the cluster to ``level``."""
-    obstacles = _obstacles(leadership, level)
-    return f"{'; '.join(obstacles)}; then {_FINISH}" if obstacles else _FINISH
+    return reduce(Remedy.then, [*map(outside, _obstacles(leadership, level)), run("upgrade finish")])
 
 
 def running_releases(leadership: Leadership) -> dict[str, Release | None]:

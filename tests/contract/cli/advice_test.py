@@ -5,10 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.testkit.judges.advice import faults_in
+from tests.testkit.judges.advice import faults_in, orders_without_flags
 
 ROOT = Path(__file__).parents[3]
 REMEDIES = "from caserver.remedies import run, runbook\n"
+# Their commands read local files, and take no address of a server.
+WITHOUT_API_FLAGS = ("cli/setup/", "cli/programs/", "cli/secret/secret_seal.py", "server/config/")
 
 
 @pytest.mark.parametrize("top", ["caserver", "configs", "deploy"])
@@ -20,6 +22,31 @@ def test_all_advice_can_be_typed(top):
     assert [
         fault for file in texts if re.search("caserver |remedies", file.read_text()) for fault in faults_in(file)
     ] == []
+
+
+def test_each_command_to_type_gets_the_flags_of_the_user():
+    files = [file for wing in ("cli", "server", "health", "pki") for file in (ROOT / "caserver" / wing).rglob("*.py")]
+    called = [file for file in files if not str(file.relative_to(ROOT / "caserver")).startswith(WITHOUT_API_FLAGS)]
+
+    assert [order for file in called if "caserver " in file.read_text() for order in orders_without_flags(file)] == []
+
+
+@pytest.mark.parametrize(
+    ("source", "is_found"),
+    [
+        ('x = "it fails; run: caserver doctor"', True),
+        ('x = f"first run `caserver roots withdraw {root}`"', True),
+        ('x = "see: caserver partners"', True),
+        ("""x = f"run: {with_own_flags('caserver doctor')}\"""", False),
+        (f'{REMEDIES}x = run("doctor")', False),
+        ('_log.warning("run: caserver doctor")', False),
+        ('x = "run: caserver keygen"', False),
+    ],
+)
+def test_a_planted_command_without_the_flags_is_found(source, is_found, tmp_path):
+    (file := tmp_path / "planted.py").write_text(source)
+
+    assert bool(orders_without_flags(file)) == is_found
 
 
 @pytest.mark.parametrize(

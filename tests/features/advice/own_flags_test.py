@@ -1,5 +1,8 @@
 """A command that the command line advises reaches the servers that the present command has reached."""
 
+import asyncio
+import re
+
 import pytest
 
 from caserver.common.net import error_headers
@@ -43,6 +46,27 @@ async def test_the_remedy_in_a_refusal_gets_the_flags(place, line, advice):
     assert printed.text.endswith(advice.format(flag))
 
 
+@pytest.mark.parametrize("spelling", ["roots distrust", "connect ca distrust"])
+async def test_the_remedy_in_a_warning_gets_the_flags(place, spelling):
+    flag = "-http-addr={}:{}".format(*place.world.server.addresses[0])
+    root = place.fleet.state.active_root.id
+
+    printed = await place.run(f"caserver {spelling} -dry-run {root} {flag}")
+
+    assert re.search(rf"run: caserver roots withdraw [\w:]+ {flag}\n", printed)
+    assert f"after the withdrawal, run: caserver backup {flag}\n" in printed
+
+
+async def test_the_remedy_for_a_certificate_gets_the_flags(place):
+    flag = "-http-addr={}:{}".format(*place.world.server.addresses[0])
+    await place.run("caserver cert tool -cert-out=tool.crt -key-out=tool.key")
+    await place.clock.advance(72 * 3600)
+
+    printed = await place.type(["doctor", "-cert=tool.crt", flag])
+
+    assert f"-key-out=leaf.key tool {flag}\n" in printed.text
+
+
 @pytest.mark.parametrize("command", ["roots", "cluster remove -id=ca3"])
 def test_only_the_commands_that_an_error_lists_get_the_flags(command):
     error = Conflict('the name "`caserver rotate`" is barred').with_remedy(run("hosts").then(run("readmit", "a b")))
@@ -57,6 +81,20 @@ def test_only_the_commands_that_an_error_lists_get_the_flags(command):
     assert printed.endswith(
         f"\"`caserver rotate`\" is barred; run `caserver hosts {flag}`; then run: caserver readmit 'a b' {flag}\n"
     )
+
+
+@pytest.mark.parametrize("command", ["status", "doctor", "hosts"])
+async def test_an_unknown_token_names_the_variable_that_hides_the_right_one(place, tmp_path, command):
+    (file := tmp_path / "management.token").write_text(place.token)
+    environ = {
+        "CONSUL_HTTP_ADDR": "{}:{}".format(*place.world.server.addresses[0]),
+        "CONSUL_HTTP_TOKEN_FILE": str(file),
+        "CASERVER_HTTP_TOKEN": "00000000-1111-2222-3333-444444444444",
+    }
+
+    printed = await asyncio.to_thread(typed, [command], environ)
+
+    assert "send the token of CONSUL_HTTP_TOKEN_FILE, unset CASERVER_HTTP_TOKEN" in " ".join(printed.text.split())
 
 
 def test_a_replaced_remedy_takes_its_commands_along():

@@ -1,6 +1,7 @@
 """The issuer URL: mistakes in it, the limits of clouds, and a server that is gone."""
 
 import json
+import shlex
 
 import jwt
 import pytest
@@ -122,7 +123,7 @@ def test_doctor_warns_of_a_lost_server_and_needs_no_issuer():
 def test_a_port_of_a_server_that_does_not_speak_the_scheme_is_named(url, works):
     found = wrong_port(url, servers=["ca1", "10.0.0.1", "2001:db8::1"], aliases=["balancer"], http=8500, https=8501)
 
-    assert found.rpartition("-url=")[2].rstrip("`") == works
+    assert "".join(shlex.split(found.partition("run: ")[2])[-1:]).removeprefix("-url=") == works
 
 
 async def test_enable_warns_of_a_port_at_which_the_server_has_no_https():
@@ -131,4 +132,4 @@ async def test_enable_warns_of_a_port_at_which_the_server_has_no_https():
 
         warnings = (await us.do("jwt-issuer", {"URL": "http://127.0.0.1:8501"}))["Warnings"]
 
-        assert [each.rpartition("-url=")[2] for each in warnings] == ["https://127.0.0.1:8501`"]
+        assert [each.rpartition("-url=")[2] for each in warnings] == ["https://127.0.0.1:8501"]

@@ -5,6 +5,7 @@ import pytest_asyncio
 
 from caserver.common.former_sentences.notes import derived, notes_of
 from caserver.common.note_codes import NoteCode
+from caserver.errors import COMMANDS
 from caserver.server.holders.pods import OLD_ROOTS, Pod, PodReceipt, PodWait
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.machines import joined, jwt_of, log_in, prove, set_up
@@ -26,10 +27,10 @@ def agreed(answer):
     for texts in MEMBERS.keys() & answer.keys():
         for note in notes_of(answer[texts], answer[MEMBERS[texts]]):
             assert note.code is not NoteCode.OTHER, note
-            assert set(note.values) == set(note.code.value_names), note
+            assert set(note.values) - {COMMANDS} == set(note.code.value_names), note
             if derived(note).code is not NoteCode.OTHER:
-                assert derived(note).coded == note.coded
-                found[note.code] = note.values
+                assert derived(note).key == note.key
+                found[note.code] = derived(note).values
     return found
 
 

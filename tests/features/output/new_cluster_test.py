@@ -26,7 +26,7 @@ ALLOWED = {
     r"^Warning: connections that are open stay open": "no server can see connections, and they let the attacker stay",
     r"^Warning: clients that connect to web\.example refuse": "the command has just taken that name from a live leaf",
     r"^Note: its leaves stay valid": "the deleted host has leaves, and only `revoke` ends them",
-    r"^Warning: .*(until you run|after the withdrawal, run): caserver": "`roots distrust` is only the first of three steps",
+    r"^Warning: .*(to end that|after the withdrawal), run: caserver": "`roots distrust` is only the first of three steps",
     r"^OK +releases ": "this line answers the question which release and level the cluster has",
     r"^Warning: a holder that got its first leaf after the restored": "a backup was restored, so holders may be unknown",
 }

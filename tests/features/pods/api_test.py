@@ -407,7 +407,9 @@ async def test_a_pod_gets_no_chain_to_a_root_that_will_go(fleet):
     await change(fleet, "rotate")
     before = await sign(fleet, pod("web-1", Workload="deployment/early"))
     (warning,) = (await change(fleet, f"withdraw?plan&root={old}"))["Warnings"]
-    assert warning.endswith(f"run first: caserver roots distrust {old}")  # a restart would not help yet
+    assert warning.endswith(
+        f"first, to give them other chains, run: caserver roots distrust {old}"
+    )  # a restart would not help yet
     await change(fleet, f"distrust?root={old}")
     after = await sign(fleet, pod("web-2"))
 

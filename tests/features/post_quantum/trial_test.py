@@ -100,7 +100,7 @@ async def test_a_refusal_is_overridden_by_its_name_with_a_warning(fleet):
 
     assert fleet.state.active_root.key_type == "mldsa"
     assert plan["Warnings"] == [
-        "these services have refused the trial: legacy; if they fail with the new chains, run `caserver rotate undo`",
+        "these services have refused the trial: legacy; if they fail with the new chains, run: caserver rotate undo",
         "-allow-refusal names services that have not refused: typo",
     ]
 
@@ -409,4 +409,4 @@ async def test_a_refusal_of_root_and_leaves_together_names_the_way_back_from_the
 
     plan = read(await configure(fleet, settings, query, {"legacy": "Refuses"}))
 
-    assert plan["Warnings"][-1].endswith("run `caserver rotate undo`")
+    assert plan["Warnings"][-1].endswith("run: caserver rotate undo")

@@ -19,6 +19,8 @@ from caserver.cli.manual.help import SHIPPED, pages
 
 HOLE = "\N{REPLACEMENT CHARACTER}" * 8  # a value that the program fills in; as long as a short ID
 _DECLARATIONS = {"Command", "Flag", "Subject", "Setting", "Meta"}  # their texts are help
+# A misuse shows only an example, and an agent logs an explained refusal.
+_NEEDS_NO_FLAGS = re.compile(r"with_own_flags|UsageError|Explained|_log\.\w+")
 _PROGRAM = re.compile(rf"(?<![\w/.=-])(?<!-n )(?<!the )(?<!\$\()caserver (?=[a-z{HOLE[0]}])")
 _ORDER = re.compile(r"\b[Rr]un(?: first| also)?:?\s+`?\Z")
 _INTRODUCTION = re.compile(r"(?:: +|\$ |\n *)\Z")
@@ -34,6 +36,7 @@ class Text(NamedTuple):
     line: int
     words: str
     is_help: bool = False  # it explains a command in general, so it may have placeholders
+    gets_flags: bool = False  # the command line adds the user's flags, or the reader of a log has none
 
 
 def faults_in(file: Path) -> list[str]:
@@ -46,6 +49,20 @@ def faults_in(file: Path) -> list[str]:
         for line, fault in _judged(text)
         if fault
     ]
+
+
+def orders_without_flags(file: Path) -> list[str]:
+    """Return the commands of a module that a user must type, and that would not reach the user's servers."""
+    found = []
+    for text in _Python(file.read_text()).texts():
+        for start in () if text.is_help or text.gets_flags else _PROGRAM.finditer(text.words):
+            before = text.words[: start.start()]
+            spelling, arguments = find(_split(text.words[start.end() :], before[-1:]))
+            flags = {flag.name for _, group in VERBS[spelling].flags for flag in group} if spelling else ()
+            is_to_type = _ORDER.search(before) or (before and _INTRODUCTION.search(before))
+            if is_to_type and "http-addr" in flags and "-h" not in arguments:
+                found.append(f"{file}:{text.line}: caserver {spelling}")
+    return found
 
 
 def _lines(source: str) -> Iterator[Text]:
@@ -69,22 +86,23 @@ class _Python:
                 case ast.ImportFrom(module="caserver.remedies"):
                     self._functions |= {each.asname or each.name: each.name for each in node.names}
 
-    def texts(self, node: ast.AST | None = None, *, is_help: bool = False) -> Iterator[Text]:
+    def texts(self, node: ast.AST | None = None, *, is_help: bool = False, gets_flags: bool = False) -> Iterator[Text]:
         match node := node or self._tree:
             case ast.Expr(value=ast.Constant()):
                 return
             case ast.Constant() | ast.JoinedStr() | ast.BinOp(op=ast.Add(), left=ast.Constant() | ast.JoinedStr()):
-                yield Text(node.lineno, self._words(node), is_help)
+                yield Text(node.lineno, self._words(node), is_help, gets_flags)
                 for part in self._other_parts(node):
-                    yield from self.texts(part, is_help=is_help)
+                    yield from self.texts(part, is_help=is_help, gets_flags=gets_flags)
                 return
             case ast.Call():
                 if ast.unparse(node.func).endswith("Thread"):  # its name begins with that of the program
                     return
                 is_help |= ast.unparse(node.func) in _DECLARATIONS
+                gets_flags |= bool(_NEEDS_NO_FLAGS.fullmatch(ast.unparse(node.func)))
                 yield from self._of_remedy(node)
         for child in ast.iter_child_nodes(node):
-            yield from self.texts(child, is_help=is_help)
+            yield from self.texts(child, is_help=is_help, gets_flags=gets_flags)
 
     def _of_remedy(self, call: ast.Call) -> Iterator[Text]:
         function = self._functions.get(ast.unparse(call.func))
@@ -93,7 +111,7 @@ class _Python:
             start = "caserver help" if function == "runbook" else "caserver"
             for words in (first.body, first.orelse) if isinstance(first, ast.IfExp) else (first,):
                 line = [start, self._words(words), *(shlex.quote(self._words(each)) for each in others)]
-                yield Text(call.lineno, f"run: {' '.join(line)}")
+                yield Text(call.lineno, f"run: {' '.join(line)}", gets_flags=True)
 
     def _other_parts(self, node: ast.AST) -> Iterator[ast.AST]:
         """Yield the expressions inside a text."""

@@ -19,7 +19,7 @@ from tests.testkit.traffic.handshake import Proxy, shake
 from tests.testkit.waiting import HANG_LIMIT
 
 CURRENT: dict[str, str] = {}
-FINISH = "run `caserver upgrade finish`"  # a leader of 0.5.0 or older writes the long spelling
+FINISH = "run: caserver upgrade finish"  # a leader of 0.5.0 or older writes the long spelling
 LEAF = "/v1/agent/connect/ca/leaf/"
 ROOTS = "/v1/connect/ca/roots"
 WRITERS = 32  # concurrent writes share a flush

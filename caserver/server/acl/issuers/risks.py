@@ -19,7 +19,7 @@ from caserver.server.state.stored.login import AuthMethod, BindingRule, JWTConfi
 
 _AFTERWARDS = (
     ". Earlier logins and hosts keep the service: look for strangers with `caserver review`, revoke them, "
-    "and run `caserver tokens delete-logins`"
+    "and end the logins with `caserver tokens delete-logins`"
 )
 
 

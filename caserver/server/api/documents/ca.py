@@ -23,7 +23,7 @@ from caserver.common.notes import LISTED_MAX, Note, NoteValue
 from caserver.common.problems import ExpiryKind
 from caserver.common.text import untrusted_json
 from caserver.common.text.fields import Fields, with_go_durations
-from caserver.errors import ErrorCode, InvalidRequest
+from caserver.errors import COMMANDS, ErrorCode, InvalidRequest
 from caserver.pki.certificates import serial_text
 from caserver.server.authority.upkeep.forecast import fails_at, in_order, is_urgent
 from caserver.server.config.former_keys import SOURCES, without_sources
@@ -82,6 +82,7 @@ class Document(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename=g
         return msgspec.convert(value, cls, from_attributes=True, strict=False)
 
 
+_ANY_CODE = f"Any code may have `{COMMANDS}`: the command lines that its text advises."
 _VALUE_NAMES = "".join(f"\n* `{code}`: {', '.join(code.value_names)}" for code in NoteCode if code.value_names)
 
 
@@ -90,7 +91,8 @@ class Coded(Document, frozen=True):
 
     code: NoteCode
     values: Annotated[
-        dict[str, NoteValue], Meta(description=f"A list has only its first {LISTED_MAX} names.\n{_VALUE_NAMES}")
+        dict[str, NoteValue],
+        Meta(description=f"A list has only its first {LISTED_MAX} names. {_ANY_CODE}\n{_VALUE_NAMES}"),
     ]
 
     @classmethod

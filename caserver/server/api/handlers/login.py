@@ -16,6 +16,7 @@ from caserver.common.text.quoting import first_few
 from caserver.errors import ErrorCode, InvalidRequest, PermissionDenied
 from caserver.health.facts import LoginRisk
 from caserver.pki.leaf_proof import LEAVES, SHOW
+from caserver.remedies import run
 from caserver.server.acl.binding_rules import twins_of
 from caserver.server.acl.gate import DENIED
 from caserver.server.acl.issuers.risks import open_rules, risks_of
@@ -226,9 +227,9 @@ def _twin_warning(twins: list[str]) -> Note:
     return Note(
         NoteCode.BINDING_RULE_HAS_TWIN,
         f"the auth method already has a rule with this service and selector: {first_few(twins)}. If you later tighten or "
-        f"delete only one of them, the other stays in force. Remove it with: caserver binding-rules delete {twins[0]}",
+        f"delete only one of them, the other stays in force",
         twins=twins,
-    )
+    ).with_remedy(run("binding-rules delete", twins[0], to="remove that rule"))
 
 
 async def _written_rule(node: NodeView, call: Call, request: CreateBindingRule | UpdateBindingRule) -> Reply:

@@ -12,6 +12,7 @@ from caserver.health.ready_codes import GRACE
 from caserver.pki.effect_report import Obstacle, Report, ServiceReport, tag_of_id
 from caserver.pki.post_quantum.trial import Verdict
 from caserver.pki.spiffe import check_service_name
+from caserver.remedies import run
 from caserver.server.acl.permissions import SERVICE_WRITE
 from caserver.server.api.call import Call, NodeView, Reply
 from caserver.server.api.documents.ca import UNMARSHAL
@@ -38,7 +39,7 @@ async def put_report(node: NodeView, call: Call) -> Reply:
     """
     check_ca(node, call)
     if not (header := report_header(node, node.log.state)):
-        raise Conflict("the servers take no reports yet; see: caserver upgrade")
+        raise Conflict("the servers take no reports yet").with_remedy(run("upgrade", to="see why"))
     # The loop reads the end of a connection one turn after its last request. ``note`` below must know of that end.
     await asyncio.sleep(0)
     report = _read(call)

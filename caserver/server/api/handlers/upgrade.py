@@ -65,7 +65,7 @@ def status_of(node: NodeView, level: int) -> UpgradeStatus:
     if goal > level:
         hint = Note(
             NoteCode.FINISH_UPGRADE,
-            f"the upgrade to level {goal} is not finished: {steps_to(leadership, goal)}",
+            f"the upgrade to level {goal} is not finished",
             level=goal,
-        )
+        ).with_remedy(steps_to(leadership, goal))
     return UpgradeStatus(level, goal, hint, tuple(servers), code_of(hint))

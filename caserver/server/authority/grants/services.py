@@ -16,6 +16,7 @@ from caserver.common.text.quoting import last_argument
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
 from caserver.pki.spiffe import check_service_name
+from caserver.remedies import run
 from caserver.server.authority.clock_guard import ClockGuard
 from caserver.server.authority.grants.claims import address_warnings, service_claims, sharing_warnings
 from caserver.server.authority.post_quantum import findings
@@ -180,9 +181,9 @@ def _warnings(
     if service in state.denied:
         yield Note(
             NoteCode.SERVICE_DENIED,
-            f"{service} is denied, so it gets no new leaf before: caserver services allow {last_argument(service)}",
+            f"{service} is denied, so it gets no new leaf",
             service=service,
-        )
+        ).with_remedy(run(f"services allow {last_argument(service)}", to="end that"))
     if ends is None:  # `apply` decides by this code whether a lost name is free at once
         yield Note(
             NoteCode.NO_LIVE_LEAF,

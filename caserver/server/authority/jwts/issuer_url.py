@@ -12,6 +12,7 @@ from caserver.errors import InvalidRequest
 from caserver.health.issuer import lost_url
 from caserver.pki.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.pki.spiffe import ServiceID
+from caserver.remedies import outside, run
 from caserver.server.config.addresses import is_ip
 from caserver.server.state.machine.ledger import leaves
 from caserver.server.state.stored.jwt_issuer import JWTSettings
@@ -56,14 +57,13 @@ def wrong_port(
     if port == right or parts.path.strip("/") or host not in {each.lower().removesuffix(".") for each in names}:
         return NO_NOTE
     address = f"[{host}]" if ":" in host else host
-    remedy = f"run `caserver jwt-issuer enable -url=https://{address}:{https}`" if https else "set ports.https"
+    remedy = run("jwt-issuer enable", f"-url=https://{address}:{https}") if https else outside("set ports.https")
     return Note(
         NoteCode.ISSUER_PORT_WRONG,
-        f"the servers do not answer {parts.scheme.upper()} at port {port}, so verifiers get no keys from {url}; unless a "
-        f"proxy answers there, {remedy}",
+        f"the servers do not answer {parts.scheme.upper()} at port {port}, so verifiers get no keys from {url}",
         url=url,
         port=port,
-    )
+    ).with_remedy(remedy.given("unless a proxy answers there"))
 
 
 def lost_server(url: str, *, names: Collection[str], ports: Collection[int], has_all_names: bool, servers: int) -> Note:

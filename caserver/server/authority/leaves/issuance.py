@@ -38,6 +38,7 @@ from caserver.pki.csr import NamedCSR, read_csr
 from caserver.pki.csr_names import require_within
 from caserver.pki.key_marks import marked_serials
 from caserver.pki.key_proof import key_proven_by
+from caserver.remedies import outside, run
 from caserver.server.authority.ca_keys import CAKeys, Issuer
 from caserver.server.authority.leaves.batcher import Batcher
 from caserver.server.authority.leaves.checks import AT_ONCE, JOB_MAX, Checker, Checks
@@ -451,9 +452,8 @@ class Issuance:
             )
         if issuer.not_before > now:
             raise Unavailable(
-                f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}; "
-                "correct the clock of this server; if it is right, run: caserver doctor"
-            )
+                f"the issuing certificate of root {issuer.root.id} is not valid before {format_time(issuer.not_before)}"
+            ).with_remedy(outside("correct the clock of this server").otherwise(run("doctor"), "if it is right"))
         keys = [each.public_key for each in wanted]
         batch = LeafBatch(
             root_id=issuer.root.id,

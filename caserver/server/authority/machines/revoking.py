@@ -8,7 +8,7 @@ from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few, printable
 from caserver.errors import InvalidRequest
-from caserver.remedies import run
+from caserver.remedies import Remedy, outside, run
 from caserver.server.acl.auth_methods import usual_form
 from caserver.server.state.machine.bars import is_barred, login_of, logins_of
 from caserver.server.state.stored.level_numbers import MACHINES_LEVEL
@@ -79,10 +79,9 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[Note]:
         return [
             Note(
                 NoteCode.HOST_CAN_LOG_IN,
-                f"{_FROM_LOGIN} of the host {host_title(host) if host else token.subject}, which can log in again with its key. "
-                f"If the thief has that key, run: caserver revoke -host={token.subject}",
+                f"{_FROM_LOGIN} of the host {host_title(host) if host else token.subject}, which can log in again with its key",
                 host=token.subject,
-            )
+            ).with_remedy(run("revoke", f"-host={token.subject}").given("if the thief has that key"))
         ]
     login = stolen.login or (token and login_of(state.acl, token))
     if not login or is_barred(state, login):
@@ -91,9 +90,9 @@ def login_warnings(state: CAState, stolen: Stolen) -> list[Note]:
         Note(
             NoteCode.SUBJECT_CAN_LOG_IN,
             f"{_FROM_LOGIN}, and its subject {printable(login.value) or '(none)'} can log in again and get new leaves. "
-            f"{_remedy(state, stolen, login)}",
+            "A revocation also waits for each of its holders, and one may be the thief",
             subject=printable(login.value),
-        )
+        ).with_remedy(_remedy(state, stolen, login))
     ]
 
 
@@ -125,18 +124,15 @@ def _after_deletion(state: CAState, stolen: Stolen) -> list[Note]:
     ]
 
 
-def _remedy(state: CAState, stolen: Stolen, login: Principal) -> str:
+def _remedy(state: CAState, stolen: Stolen, login: Principal) -> Remedy:
     if not login.value:
-        return (
-            "A JWT without a subject cannot be barred, so change the binding rule, and revoke the token of a new login"
+        return outside(
+            "a JWT without a subject cannot be barred, so change the binding rule, and revoke the token of a new login"
         )
     if state.level < MACHINES_LEVEL:
-        return "To bar that subject, first run `caserver upgrade finish`; then revoke one of its tokens with -bar"
+        return run("upgrade finish", to="bar that subject").then(outside("revoke one of its tokens with -bar"))
     scope = ", also for its honest users, because a subject may be a whole role" if login.claim == SUBJECT_CLAIM else ""
-    return (
-        "A revocation also waits for each of its holders, and one may be the thief. "
-        f"To bar that subject{scope}, run: caserver revoke -accessor-id={stolen.id} -bar"
-    )
+    return run("revoke", f"-accessor-id={stolen.id}", "-bar", to=f"bar that subject{scope}")
 
 
 def _ways_around(state: CAState, principal: Principal) -> list[Note]:

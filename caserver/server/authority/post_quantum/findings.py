@@ -18,6 +18,7 @@ from caserver.common.text.quoting import first_few
 from caserver.errors import InvalidConfig
 from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, UNTRIED, Verdict
+from caserver.remedies import outside, run
 from caserver.server.authority.post_quantum.rules import Question
 from caserver.server.holders.census import Census
 from caserver.server.holders.holding import Holding, Process
@@ -194,12 +195,12 @@ def warnings(result: TrialResult, consent: Consent, *, is_rotation: bool = False
     """Name the services that the operator lets break, and the names that were not needed."""
     refusing = {each.service for each in result.refusing}
     if refusing:
-        back = "run `caserver rotate undo`" if is_rotation else "set the former key type"
+        back = run("rotate undo") if is_rotation else outside("set the former key type")
         yield Note(
             NoteCode.SERVICES_REFUSE_TRIAL,
-            f"these services have refused the trial: {first_few(sorted(refusing))}; if they fail with the new chains, {back}",
+            f"these services have refused the trial: {first_few(sorted(refusing))}",
             services=sorted(refusing),
-        )
+        ).with_remedy(back.given("if they fail with the new chains"))
     yield from _needless(result, consent)
 
 

@@ -19,6 +19,7 @@ from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
 from caserver.pki.chain import intermediates_for, same_authority
 from caserver.pki.post_quantum.parameters import MLDSA
+from caserver.remedies import outside, run
 from caserver.server.authority.rotation.path_limits import path_refusal, serial_refusal
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.state.stored.model import CARoot, CAState, RootID
@@ -89,8 +90,10 @@ def bridge(
         return plain
     if refusal is None:
         return found
-    command = f"and run `caserver rotate -force-without-cross-signing`, then distrust {distrusts}"
-    raise InvalidConfig(f"{refusal}, or accept that {command if distrusts else f'with {_FORCE}'}")
+    if not distrusts:
+        raise InvalidConfig(f"{refusal}, or accept that with {_FORCE}")
+    override = run("rotate -force-without-cross-signing").then(outside(f"distrust {distrusts}"))
+    raise InvalidConfig(refusal).with_remedy(override.given("only if you accept that"))
 
 
 def same_root(active: CARoot, new: Lineage, wanted: CAConfiguration, now: int) -> SameRoot:
@@ -159,8 +162,8 @@ def _require_begun(state: CAState, active: CARoot, new: Lineage, now: int) -> No
     """Refuse a new root that the active one cannot cross-sign yet, while proxies may depend on a former one."""
     is_early = lineage(active).usable_from > now
     if is_early and not state.root(new.root_id) and any(not each.active for each in linked_roots(state, now)):
-        remedy = f"if the clocks are right, run `caserver rotate undo` first, or rotate with {_FORCE}"
-        raise InvalidConfig(f"{_unusable(active, now)}; {remedy}")
+        remedy = run("rotate undo").given("if the clocks are right, first").otherwise(outside(f"rotate with {_FORCE}"))
+        raise InvalidConfig(_unusable(active, now)).with_remedy(remedy)
 
 
 def _unusable(root: CARoot, now: int) -> Note:

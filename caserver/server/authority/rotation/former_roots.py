@@ -78,9 +78,9 @@ _log = structlog.get_logger("caserver.authority.former_roots")
 
 _SECRETS_LOAD_LATE = Note(
     NoteCode.SECRETS_LOAD_LATE,
-    f"pods need up to {SECRET_DELAY} s to load each change of their Secrets; to follow them, run: caserver holders",
+    f"pods need up to {SECRET_DELAY} s to load each change of their Secrets",
     seconds=SECRET_DELAY,
-)
+).with_remedy(run("holders", to="follow them"))
 
 
 def way_back(state: CAState, now: int) -> CARoot | None:
@@ -364,9 +364,9 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     found = [
         Note(
             NoteCode.WITHDRAWAL_NEEDED,
-            f"proxies accept leaves that the compromised key signs until you run: caserver roots withdraw {root.id}",
+            "proxies still accept leaves that the compromised key signs",
             root=root.id,
-        )
+        ).with_remedy(run("roots withdraw", root.id, to="end that"))
     ]
     if chain := lineage(root).given:
         found.append(
@@ -404,9 +404,9 @@ def distrust_warnings(state: CAState, root: CARoot | None) -> tuple[Note, ...]:
     found += [
         Note(
             NoteCode.ROOT_HAS_SAME_KEY,
-            f"the root {each.id} has the same key; run also: caserver roots distrust {each.id}",
+            f"the root {each.id} has the same key",
             root=each.id,
-        )
+        ).with_remedy(run("roots distrust", each.id, to="distrust it, too"))
         for each in _with_key_of(state, root)
         if each.distrusted_at is None
     ]
@@ -420,7 +420,7 @@ def _backup_advice(state: CAState) -> Note:
             f"at cluster level {state.level}, an older backup or a configuration with that key "
             "brings the compromised root back"
         )
-    return Note(NoteCode.BACK_UP_AFTERWARDS, f"{risk}; after the withdrawal, run: caserver backup")
+    return Note(NoteCode.BACK_UP_AFTERWARDS, risk).with_remedy(run("backup").given("after the withdrawal"))
 
 
 def _with_key_of(state: CAState, root: CARoot) -> list[CARoot]:
@@ -511,9 +511,8 @@ def _losses(state: CAState, census: Census, gone: Sequence[str], now: int) -> li
         warnings.append(
             Note(
                 NoteCode.HOLDERS_ACCEPT_COMPROMISED_KEY,
-                "these holders may still accept the compromised key, until they fetch the roots again; "
-                "to follow them, run: caserver services -root=former",
-            )
+                "these holders may still accept the compromised key, until they fetch the roots again",
+            ).with_remedy(run("services -root=former", to="follow them"))
         )
     if doubt := census.doubt(gone):
         warnings.append(
@@ -560,9 +559,9 @@ def _chains_of_pods(state: CAState, leaves: Sequence[PodReceipt], gone: Sequence
         return (
             Note(
                 NoteCode.POD_CHAINS_NEED_DISTRUST,
-                f"{_CHAINED}; so that they get other chains, run first: caserver roots distrust {gone[0]}",
+                _CHAINED,
                 root=gone[0],
-            ),
+            ).with_remedy(run("roots distrust", gone[0], to="give them other chains").first()),
         )
     return PodWait.of(chained, now).lines(NoteCode.POD_CHAINS_END_AT_ROOT, f"{_CHAINED}. They get other chains")
 

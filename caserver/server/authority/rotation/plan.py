@@ -20,7 +20,7 @@ from caserver.pki.chain import named
 from caserver.pki.given_chain import strict_warnings
 from caserver.pki.name_constraints import readable_limits
 from caserver.pki.operator_root import dns_name_faults, operator_chain
-from caserver.remedies import run
+from caserver.remedies import outside, run
 from caserver.server.authority.grants.claims import require_claims_allowed, template_warnings
 from caserver.server.authority.post_quantum.rules import algorithms_after, require_generated, way_back_warnings
 from caserver.server.authority.rotation.barred_roots import require_not_barred
@@ -344,18 +344,18 @@ def _check(
     stays_external = wanted.provider == stored.provider and wanted.custody.is_at_provider
     if effect is Effect.ROTATE and stays_external and inspection.root_id == active.id:
         key, value = wanted.settings.root_setting
-        remedy = f"create another root there and make it the default issuer, or set another {key}"
+        remedy = outside(f"create another root there and make it the default issuer, or set another {key}")
         if inspection.chain:
-            remedy += "; for another intermediate below the same root, run: caserver roots renew-intermediate"
-        raise InvalidConfig(str(Fault(key, f"{value} has no other root", remedy)))
+            remedy = remedy.otherwise(run("roots renew-intermediate"), "for another intermediate below the same root")
+        raise InvalidConfig(str(Fault(key, f"{value} has no other root"))).with_remedy(remedy)
     if effect is Effect.ROTATE or not wanted.custody.own or inspection.chain or _key(wanted) == _key(stored):
         return
     present = f"{active.key_type} {active.key_bits}"
     if _key(wanted) != present:
         problem = f"{_key(wanted)} does not fit your own root, whose key is {present}"
         settings = f"RootCert and {wanted.custody.key_setting}"
-        remedy = f"give another {settings}, or run `caserver rotate` first to generate a root"
-        raise InvalidConfig(fault_text([Fault("Config.PrivateKeyType", problem, remedy)]))
+        remedy = outside(f"give another {settings}").otherwise(run("rotate", to="generate a root"), "or first")
+        raise InvalidConfig(str(Fault("Config.PrivateKeyType", problem))).with_remedy(remedy)
 
 
 def _require_usable(state: CAState, intent: Intent, inspection: Inspection, now: int) -> None:
@@ -446,8 +446,8 @@ def _custody_warnings(state: CAState, stored: CAConfiguration, new: Lineage) -> 
     if new.custody.is_in_device and state.pending_key and not state.pending_key.key_name:
         yield Note(
             NoteCode.CSR_KEY_OUTSIDE_DEVICE,
-            "the key of the waiting CSR is not in the device; to erase it, run: caserver roots csr -discard",
-        )
+            "the key of the waiting CSR is not in the device",
+        ).with_remedy(run("roots csr -discard", to="erase it"))
 
 
 def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -> tuple[Note, ...]:
@@ -459,11 +459,10 @@ def _return_warnings(former: CARoot | None, wanted: CAConfiguration, now: int) -
         or now < latest_rotation(former)
     ):
         return ()
-    remedy = "to keep it, run first: caserver config set AutoRotate=false"
     return (
         Note(
             NoteCode.ROOT_ROTATES_AT_ONCE,
-            f"AutoRotate replaces this root at once, because a third of its lifetime or less is left; {remedy}",
+            "AutoRotate replaces this root at once, because a third of its lifetime or less is left",
             root=former.id,
-        ),
+        ).with_remedy(run("config set AutoRotate=false", to="keep it").first()),
     )

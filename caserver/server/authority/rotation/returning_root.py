@@ -28,8 +28,6 @@ from caserver.server.state.stored.model import BELOW_MAX, CAState, GivenRoot, Ro
 from caserver.server.state.views.held_keys import held_below, key_of
 from caserver.server.state.views.hosts import with_oldest_agent
 
-_COMMAND = "caserver roots install-chain -allow-withdrawn-root"
-
 
 class Terms(Struct, frozen=True):
     """The conditions for the return of one key."""
@@ -98,8 +96,8 @@ def way_to_return(state: CAState, root_pem: str, chain: Sequence[str] = ()) -> s
     upgrade = f" at cluster level {ROOTS_LEVEL}" if state.level < ROOTS_LEVEL else ""
     return (
         f"it may return after {format_time(terms.after)}, when every intermediate that this cluster held below it has "
-        f"expired. If the key of the root is safe, have a new CSR signed after that time, save the certificates as "
-        f"chain.pem, and run{upgrade}: {_COMMAND} chain.pem"
+        f"expired. If the key of the root is safe, have a new CSR signed after that time, and give the certificates{upgrade} to "
+        "`caserver roots install-chain -allow-withdrawn-root`"
     )
 
 

@@ -36,6 +36,7 @@ from caserver.errors import (
     PermissionDenied,
     Unavailable,
 )
+from caserver.remedies import run
 from caserver.server.acl.gate import Gate, admit
 from caserver.server.acl.permissions import MANAGEMENT, Caller
 from caserver.server.authority.access.tokens import Tokens
@@ -87,7 +88,7 @@ _PAUSE_BLOCKED = 4.0
 _PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue the revocation
 _PAUSE_SHARE = 0.04
 _ASSESSMENT_WAIT = 3.0  # seconds that a reader waits for the first assessment of a step
-_ON_HOLD = "the revocation is on hold; to go on, run with release 0.5.0 or later: caserver revoke -continue"
+_GO_ON = run("revoke -continue", to="go on with a command of release 0.5.0 or later")
 _ALLOWED = {  # by the last step of a request
     RevocationStep.ROTATE: {Move.END},
     RevocationStep.SHORTEN: {Move.SHORTEN, Move.END},
@@ -327,7 +328,7 @@ class Revocations:
         before = attempt.state
         may_step = not is_held(self._log.state)
         if not may_step and request.step is not RevocationStep.ROTATE:
-            raise Conflict(_ON_HOLD)
+            raise Conflict("the revocation is on hold").with_remedy(_GO_ON)
         steps = list[Note]()
         warnings = list[Note]()
         while (may_step or request.stolen) and (changes := plans.root_changes(self._log.state, self._gone())):

@@ -11,7 +11,7 @@ from caserver.common.text.quoting import first_few, printable
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest, NotFound
 from caserver.pki.granted_names import is_address
-from caserver.remedies import run
+from caserver.remedies import outside, run
 from caserver.server.authority.machines.revoking import login_warnings, new_bar, with_login
 from caserver.server.authority.rotation.cross_signers import leaving
 from caserver.server.authority.rotation.revocation_progress import StepStatus
@@ -274,11 +274,10 @@ def later_deletions(state: CAState, census: Census) -> list[Note]:
     return [
         Note(
             NoteCode.LATER_DELETIONS,
-            f"hosts or tokens that were deleted after this revocation began keep valid leaves: {len(names)}. If any of them was "
-            f"stolen, end them all with: caserver revoke {names[0]}",
+            f"hosts or tokens that were deleted after this revocation began keep valid leaves: {len(names)}",
             count=len(names),
             flags=names,
-        )
+        ).with_remedy(run(f"revoke {names[0]}", to="end them all").given("if any of them was stolen"))
     ]
 
 
@@ -317,9 +316,12 @@ def other_ways(state: CAState, stolen: Stolen) -> list[Note]:
         + [
             Note(
                 NoteCode.JOIN_TOKEN_STAYS,
-                f"a deleted host had the join token {host_title(each)}; if that host was stolen, too, run "
-                f"`caserver hosts delete -id={each.id}`, and revoke the hosts of that group that you do not know",
+                f"a deleted host had the join token {host_title(each)}",
                 id=each.id,
+            ).with_remedy(
+                run("hosts delete", f"-id={each.id}")
+                .given("if that host was stolen, too")
+                .then(outside("revoke the hosts of that group that you do not know"))
             )
             for each in left
         ]
@@ -347,9 +349,9 @@ def _own_ways(state: CAState, stolen: Stolen) -> list[Note]:
         return found + [
             Note(
                 NoteCode.FORMER_HOST_KEY_WORKS,
-                f"this machine has joined before, and its former key still works; run also: caserver revoke -host={old}",
+                "this machine has joined before, and its former key still works",
                 host=old,
-            )
+            ).with_remedy(run("revoke", f"-host={old}", to="revoke that key, too"))
             for old, new in sorted(successors(state.acl).items())
             if new == stolen.id
         ]

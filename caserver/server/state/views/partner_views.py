@@ -16,6 +16,7 @@ from caserver.common.text.quoting import first_few
 from caserver.pki import ca_list
 from caserver.pki.omitted_roots import omission_advice
 from caserver.pki.post_quantum.parameters import MLDSA
+from caserver.remedies import run
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import named_roots
 from caserver.server.state.stored.federation import Confirmed, Partner
@@ -31,7 +32,7 @@ READERS = Note(
 )
 NO_BUNDLE_FORM = "the SPIFFE bundle has no form for an ML-DSA root"
 _P224 = ("ec", 224)
-_CHECK = "see: caserver partners"
+_CHECK = run("partners", to="see their state")
 
 fingerprint = lru_cache(maxsize=1024)(ca_list.fingerprint)
 
@@ -131,22 +132,22 @@ def rotation_warnings(state: CAState, *, is_cross_signed: bool) -> Iterator[Note
     if not is_cross_signed and (names := _names(each for each in partners_of(state) if may_trust(each))):
         yield Note(
             NoteCode.PARTNERS_REJECT_NEW_LEAVES,
-            f"services of the partners {first_few(names)} reject the new leaves until they have the new root; {_CHECK}",
+            f"services of the partners {first_few(names)} reject the new leaves until they have the new root",
             partners=names,
-        )
+        ).with_remedy(_CHECK)
     elif names := lacking_root(state):
         yield Note(
             NoteCode.PARTNERS_LACK_PRESENT_ROOT,
-            f"the partners {first_few(names)} have not even confirmed the present root; {_CHECK}",
+            f"the partners {first_few(names)} have not even confirmed the present root",
             partners=names,
-        )
+        ).with_remedy(_CHECK)
     if names := _names(each for each in partners_of(state) if each.remote is None):
         yield Note(
             NoteCode.PARTNERS_MAY_MISS_ROTATION,
             f"the partners {first_few(names)} confirm nothing. Unless they fetch our bundle by themselves, give them the new one "
-            "while leaves are cross-signed: caserver partners export",
+            "while leaves are cross-signed",
             partners=names,
-        )
+        ).with_remedy(run("partners export", to="get it"))
 
 
 def withdrawal_warnings(state: CAState) -> Iterator[Note]:
@@ -155,16 +156,16 @@ def withdrawal_warnings(state: CAState) -> Iterator[Note]:
         yield Note(
             NoteCode.PARTNERS_NEED_OLD_ROOT,
             f"the partners {first_few(names)} have not confirmed the active root. Until they fetch our bundle, their services "
-            f"reject all our leaves without the old root, and accept those under it; {_CHECK}",
+            f"reject all our leaves without the old root, and accept those under it",
             partners=names,
-        )
+        ).with_remedy(_CHECK)
     yield from _unconfirmed_withdrawal(state)
     if names := _names(each for each in partners_of(state) if confirmed_by(each)):
         yield Note(
             NoteCode.PARTNERS_DROP_ROOT,
-            f"the partners {first_few(names)} drop the old root within a minute after the withdrawal, if they reach us; {_CHECK}",
+            f"the partners {first_few(names)} drop the old root within a minute after the withdrawal, if they reach us",
             partners=names,
-        )
+        ).with_remedy(_CHECK)
 
 
 def _unconfirmed_withdrawal(state: CAState) -> Iterator[Note]:
@@ -173,9 +174,9 @@ def _unconfirmed_withdrawal(state: CAState) -> Iterator[Note]:
             NoteCode.PARTNERS_MAY_MISS_WITHDRAWAL,
             f"the partners {first_few(names)} confirm nothing. With only our former bundle, they accept leaves under the old root, "
             f"and reject all others. Programs fetch it every {REFRESH_HINT} s. If one has a file, give it a new one now, "
-            "and again at the end: caserver partners export",
+            "and again at the end",
             partners=names,
-        )
+        ).with_remedy(run("partners export", to="get it"))
 
 
 def reader_warnings(state: CAState) -> list[Note]:

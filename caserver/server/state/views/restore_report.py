@@ -32,9 +32,8 @@ Effect = Literal["returns", "vanishes", "changes", "stays away", "becomes active
 
 _ON_HOLD = Note(
     NoteCode.REVOCATION_PUT_ON_HOLD,
-    "the restore puts the unfinished revocation on hold, and services still accept the stolen leaves; "
-    "afterwards, run: caserver revoke -continue",
-)
+    "the restore puts the unfinished revocation on hold, and services still accept the stolen leaves",
+).with_remedy(run("revoke -continue").given("afterwards"))
 UNKNOWN_PAST = Note(
     NoteCode.LATER_REMOVALS_UNKNOWN,
     "this cluster cannot know what happened after the snapshot: repeat every later distrust, withdraw and deny, "

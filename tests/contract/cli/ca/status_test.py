@@ -38,7 +38,7 @@ c5:bc:bb:02  true    CN=new  10y 3d  3
 Rotation to root c5:bc:bb:02
 [###############...................................] 30 %
 3 of 10 services have moved, the last is expected in 25s.
-To see the others: caserver services -root=former
+To see the others: caserver services -root=former -http-addr={}
 
 Root 90:d2:aa:01 is removed in 6d 0h, because its last leaf expires then.
 """
@@ -70,7 +70,7 @@ def test_status_shows_roots_and_progress(server: Scripted, capsys: pytest.Captur
     server.answers(status())
 
     assert run(server, "status") == 0
-    assert capsys.readouterr().out == PAGE
+    assert capsys.readouterr().out == PAGE.format(server.address)
 
 
 def test_status_says_what_is_wrong(server: Scripted, capsys: pytest.CaptureFixture[str]) -> None:
@@ -86,7 +86,7 @@ def test_status_says_what_is_wrong(server: Scripted, capsys: pytest.CaptureFixtu
         "held up: No leader is known.",
         "not cross-signed",
         "not in the ledger",
-        f"withdraw {OLD[:11]}\n",
+        f"withdraw {OLD[:11]} -http-addr={server.address}\n",
     ):
         assert text in shown
 
@@ -118,7 +118,7 @@ def test_watching_replaces_the_page_in_a_terminal(server: Scripted) -> None:
         run(server, "status", "-watch")
     first, second = terminal.getvalue().removeprefix("\x1b[J").split("\x1b[J")
 
-    assert first == f"{PAGE}\x1b[{PAGE.count(chr(10))}F"
+    assert first == f"{PAGE.format(server.address)}\x1b[{PAGE.count(chr(10))}F"
     assert "] 40 %\n4 of 10 services" in second
 
 

@@ -170,7 +170,7 @@ async def test_an_unfinished_upgrade_refuses_changes_and_sends_no_new_members(ol
         for method, target in (("PUT", ADD), ("DELETE", f"{PEER}?id=n3")):
             answered = await world.fetch(method, target)
             assert answered.status == 409
-            assert answered.text.endswith(f"upgrade {older} (0.1.0); then run `caserver upgrade finish`")
+            assert answered.text.endswith(f"upgrade {older} (0.1.0); then run: caserver upgrade finish")
         frames = []
         world.hop.alter_answer = lambda frame: frames.append(frame) or frame
 

@@ -22,7 +22,7 @@ from tests.testkit.builders.states import NOW, applied, initialized, restores
 
 OLD = Release("0.1.0", 1)
 FINISH = "/v1/operator/upgrade/finish"
-STEPS = "upgrade n3 (0.1.0); then run `caserver upgrade finish`"
+STEPS = "upgrade n3 (0.1.0); then run: caserver upgrade finish"
 
 
 class Later(ExpireLeaves, frozen=True):

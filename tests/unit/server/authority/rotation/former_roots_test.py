@@ -181,7 +181,10 @@ async def test_a_key_is_distrusted_in_all_certificates_of_an_operator() -> None:
             await change(node, DistrustRoot(root_id=old.id))
 
         done = await change(node, DistrustRoot())
-        assert f"the root {old.id} has the same key; run also: caserver roots distrust {old.id}" in done.warnings
+        assert (
+            f"the root {old.id} has the same key; to distrust it, too, run: caserver roots distrust {old.id}"
+            in done.warnings
+        )
         last = await change(node, DistrustRoot(root_id=old.id))
         assert "same key" not in str(last.warnings)
         assert {root.id for root in node.state.roots if root.sealed_key is None} == {old.id, renewed.id}
