@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING, Any
 
+from caserver.common.pod_times import PROJECTION
 from caserver.server.holders.pods import PODS_LEVEL
 from caserver.server.state.stored.commands import ExpireLeaves, PruneRoots, RestoreCommit
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
@@ -50,6 +51,7 @@ class PodWitness(Witness):
 
         self._changed_at = 0.0  # of the roots of the servers
         self._bundle: Certificates = ()  # as a signer last wrote it
+        self._published_at = dict[Certificate, float]()  # of its roots
         self._dropped: set[Certificate] = set()  # withdrawn roots that signers have removed
         self._failing_since: dict[SignerPod, float] = {}
         self._files: dict[Pod, tuple[str, str]] = {}
@@ -127,6 +129,7 @@ class PodWitness(Witness):
             world.check("pods withdrawn", back and f"a signer publishes {back} again")
         self._dropped |= ({*self._bundle} - {*roots}) & self.withdrawn
         self._bundle = roots
+        self._published_at = {root: self._published_at.get(root, self._loop.lived) for root in roots}
 
     def recovered(self) -> None:
         """End the exemptions of an episode."""
@@ -202,7 +205,12 @@ class PodWitness(Witness):
         if self._is_replaced and roots != self._bundle:
             return "somebody has replaced the bundle"
         is_abrupt = self.is_abrupt or len(self.abrupt) > self._abrupt_before or all(map(self.warned.get, pods))
-        is_held_back = isinstance(owner, Pod) and not {*roots}.isdisjoint(self._bundle)
+        # A signer holds a new leaf back only for the sake of a root that all pods have had the time to get.
+        now = self._loop.lived
+        newest = max((self._published_at.get(root, now) for root in self.roots), default=now)
+        is_held_back = isinstance(owner, Pod) and any(
+            self._published_at.get(root, now) + PROJECTION <= newest for root in roots
+        )
         if is_abrupt and not is_held_back and is_behind:
             return "a pod has not got the roots after an abrupt change"
         return ""
