@@ -44,7 +44,7 @@ class Ability(Struct, frozen=True):
     faults: tuple[Fault, ...]
     unchecked: str  # why no trial was made; empty if one was, or if there is no root yet
     is_due: bool = False  # the first trial with the present role, issuer and configuration is still to come
-    is_doubted: bool = False  # the provider has failed since the latest trial
+    is_doubted: bool = False  # a leaf has failed since the latest trial, which had worked
 
 
 class AgingFaults:
@@ -85,11 +85,13 @@ class ProviderHealth:
         self._answered = asyncio.Event()
         self.faults = AgingFaults(clock)
         self.doubt = asyncio.Event()  # set when the result of the latest trial may be stale
+        self.failed_leaves = 0  # so far
         self.latest = Health(PAUSE_MAX)
         self.issuer_missing = asyncio.Event()  # set while the issuing certificate is missing at the provider
 
     def report_failure(self) -> None:
         """Check soon, because the provider did not sign a leaf."""
+        self.failed_leaves += 1
         self._signing_failed.set()
         self.doubt.set()
 

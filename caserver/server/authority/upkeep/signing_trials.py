@@ -70,6 +70,7 @@ class SigningTrials:
         self._clock = clock
         self._latest = TrialResult()
         self._tried: _Subject | None = None  # of the latest result
+        self._failed_leaves = 0  # before that trial
         self._failing_since = 0.0  # monotonic
         self._warnings = AgingFaults(clock)
         self._running: asyncio.Task[None] | None = None
@@ -88,7 +89,9 @@ class SigningTrials:
             return Ability((*self._failure(), *of_health), "not tried yet", is_due=True)
         faults = *self._failure(), *of_health, *self._warnings.present()
         return Ability(
-            faults, self._latest.unchecked, is_doubted=self._health.doubt.is_set() and not self._latest.failure
+            faults,
+            self._latest.unchecked,
+            is_doubted=self._health.failed_leaves > self._failed_leaves and not self._latest.failure,
         )
 
     @property
@@ -162,13 +165,14 @@ class SigningTrials:
 
     async def _try(self) -> None:
         subject = _subject(self._log.state, self._log.leadership)
+        failed_leaves = self._health.failed_leaves
         trial = self._as_leader if self._log.leadership.is_leader else self._as_follower
         try:
             result = await self._result_of(trial(subject))
         except NotInitialized:
             return
         if subject == _subject(self._log.state, self._log.leadership):
-            self._tried = subject
+            self._tried, self._failed_leaves = subject, failed_leaves
             self._note(result)
         else:  # a former issuer may have been deleted meanwhile
             self._health.doubt.set()
