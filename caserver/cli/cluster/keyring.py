@@ -89,8 +89,8 @@ def _keyring(document: Keyring) -> str:
     text = _keys_by_server(document.get("Nodes") or ()) + "\n" + _key_uses(keys, new)
     if _has_removable_key(keys, new):
         text += (
-            "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it: "
-            "delete them, too.\n"
+            "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it. "
+            "If that key was stolen, delete them, too.\n"
         )
     if steps := document.get("BeforeRemoval"):
         text += "\nThe CA of HTTPS changes with the secret.\n" + "".join(f"* {each}\n" for each in steps)

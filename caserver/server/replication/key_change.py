@@ -239,7 +239,7 @@ def steps_for_clients(state: CAState, behind: int) -> tuple[Note, ...]:
 def _without(key: str, nodes: Mapping[str, KeyReport | None]) -> str:
     """Return which servers are not known to hold a key, and the remedy; empty if all hold it."""
     if lacking := [name for name, report in nodes.items() if report is not None and key not in report.held]:
-        return f"add the secret of key {key} as the last line on {', '.join(lacking)}, and reload there"
+        return f"add the secret of key {key} as the last line on {', '.join(lacking)}, or move it there if it is listed already, and reload there"
     silent = [name for name, report in nodes.items() if report is None]
     return f"start or remove {', '.join(silent)}, whose keys are unknown" if silent else ""
 

@@ -80,8 +80,8 @@ def test_keyring_status_shows_holders_and_removable_keys(capsys: pytest.CaptureF
             "Key  Seals  Removable\n"
             "bb   2      no: it seals 2 stored secrets\n"
             "aa   0      yes\n"
-            "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it: "
-            "delete them, too.\n"
+            "No server needs a removable key. Old exports, backups and *.old files may still hold secrets sealed with it. "
+            "If that key was stolen, delete them, too.\n"
         ),
     )
     assert server.asked[0].target == "/v1/operator/keyring"

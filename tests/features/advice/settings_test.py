@@ -1,6 +1,7 @@
 """The file of one server differs from the others, or has a mistake."""
 
 import json
+import re
 import signal
 from functools import partial
 from http import HTTPStatus
@@ -239,6 +240,20 @@ async def test_a_secret_that_came_too_early_is_no_problem_once_the_others_hold_i
         "the end of the problem", lambda: "could not reload" not in " ".join(at(node, DOCTOR).text.split()) or None
     )
     assert "cluster secrets changed" not in node.log
+
+
+async def test_a_new_secret_that_is_first_on_all_servers_is_moved(place):
+    new, secret = keygen(), json.loads(place.terminal.config_file.read_text())["cluster_secret"]
+    for node in place.cluster:
+        edit(node, cluster_secret=[new, secret])
+        hang_up(node, "reload failed")
+
+    named = re.search(r"as the last line on (ca\d), (ca\d), or move it there", at(place.terminal, DOCTOR).text)
+    for node in map(place.cluster.node, named.groups()):
+        edit(node, cluster_secret=[secret, new])
+        hang_up(node)
+
+    wait_for("the end of the problem", lambda: "could not reload" not in at(place.terminal, DOCTOR).text or None)
 
 
 async def test_the_command_names_the_server_whose_file_is_wrong(place):

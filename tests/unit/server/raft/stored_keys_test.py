@@ -125,7 +125,7 @@ def test_a_server_without_a_stored_key_does_not_start(where: str) -> None:
     commit(lab, node, f"sealed:{NEW}")
 
     keys_of(node).require_held()
-    with pytest.raises(Corrupt, match=rf"sealed with key {OLD}, .*\({NEW}\): list the former secret"):
+    with pytest.raises(Corrupt, match=rf"sealed with key {OLD}, .*\({NEW}\): put the former secret back"):
         keys_of(node, Keyring([NEW_SECRET])).require_held()
 
 
