@@ -24,7 +24,7 @@ _AUTOMATIC: dict[str, str] = {
     ExpiryKind.INTERMEDIATE: "renews",
     ExpiryKind.TOKEN: "renews",
 }
-_WHILE_PENDING = outside("stop no further server").then(run("doctor", to="wait for the outcome"))
+_WHILE_PENDING = outside("stop no server for now").then(run("doctor", to="wait for the outcome"))
 
 
 def next_step(verdict: Verdict) -> str:

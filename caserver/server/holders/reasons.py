@@ -83,7 +83,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", outside("set the clock of the host right")),
     Obstacle.NO_LEAF: (
         "its order of a new leaf fails",
-        outside(f"it tries again by itself; if that lasts, check its permission and the signing limit; {_LOG}"),
+        outside("it tries again by itself; if that lasts, read the error in the log of its agent"),
     ),
     Obstacle.RESTART_DUE: (
         "its command waits for its time",
