@@ -70,6 +70,11 @@ CODES = READY_CODES | {
         outside("correct the settings of {server} before it restarts").then(hang_up()),
         names_server=True,
     ),
+    "TooManyOpenFiles": Code(
+        "A server has no free file descriptor. Its open connections still work.",
+        outside("on {server}, restart the server with a higher limit for open files (LimitNOFILE, or `ulimit -n`)"),
+        names_server=True,
+    ),
     "DatacenterDiffers": Code(
         "The servers differ in the setting `datacenter`. The leader writes its own into the SPIFFE ID of each leaf, and "
         "refuses the workload agents that use a server with another one. A server that has started with another one than a majority does not lead.",

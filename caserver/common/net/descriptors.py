@@ -6,6 +6,8 @@ need theirs.
 
 from __future__ import annotations
 
+import errno
+import os
 import resource
 
 import structlog
@@ -44,6 +46,15 @@ class Shares(Struct, frozen=True):
 def files_for(waiting: int, *, listeners: int) -> int:
     """Return the limit of open files with which each listener has room for so many blocking queries."""
     return listeners * (waiting + NOT_WAITING) + OTHERS_MAX
+
+
+def is_exhausted() -> bool:
+    """Return whether this process can open no further file or connection."""
+    try:
+        os.close(os.open(os.devnull, os.O_RDONLY))
+    except OSError as exc:
+        return exc.errno in {errno.EMFILE, errno.ENFILE}
+    return False
 
 
 def raise_limit() -> int:

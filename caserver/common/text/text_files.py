@@ -8,6 +8,7 @@ People also give a secret in place of the path of its file. ``checked_path`` ref
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import shlex
@@ -23,6 +24,11 @@ from caserver.common.text.fields import REDACTED, Fields, Secret
 from caserver.common.text.forms import decode as decode  # noqa: PLC0414 - for the readers of other text
 from caserver.common.text.quoting import first_few, printable
 
+_REMEDIES: dict[int | None, str] = {  # if the path is not the cause
+    errno.EIO: "repair its disk",
+    errno.EMFILE: "raise the limit for open files (LimitNOFILE, or `ulimit -n`)",
+    errno.ENFILE: "raise the machine's limit for open files (fs.file-max)",
+}
 STANDARD_INPUT = "/dev/stdin"
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
@@ -109,7 +115,8 @@ def open_binary(file: Path) -> BinaryIO:
 
 def _refuse(path: Path | str, exc: OSError) -> NoReturn:
     checked_path(path)
-    raise Unreadable(path, str(exc.strerror), "check the path and its permissions", exc.errno) from exc
+    remedy = _REMEDIES.get(exc.errno, "check the path and its permissions")
+    raise Unreadable(path, str(exc.strerror), remedy, exc.errno) from exc
 
 
 def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:

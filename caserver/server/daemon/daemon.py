@@ -20,10 +20,11 @@ from msgspec.structs import replace
 
 from caserver.common.awaiting import first, shielded, wait_at_most
 from caserver.common.environment import SystemClock, SystemEntropy, epoch_seconds
-from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, raise_limit
+from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, is_exhausted, raise_limit
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
+from caserver.health.faults import Fault
 from caserver.remedies import runbook
 from caserver.server.api.serving.server import ApiServer
 from caserver.server.ca_settings.configuration import CAConfiguration, parse_initial
@@ -219,7 +220,7 @@ class _Agent:
             reload=self._settings.reload,
             certificate=lambda: self._settings.endpoints.certificate,
             https_fault=lambda: self._settings.https_fault,
-            start_faults=lambda: (*self._sealed.faults(), *self._settings.faults()),
+            start_faults=self._faults,
             try_start=self._try_start,
             key_history=lambda: secrets.history,
             renaming=renaming,
@@ -250,6 +251,15 @@ class _Agent:
             await stack.enter_async_context(self._supervisor.running(name, work))
         await self._listen(stack, server, connections=shares.per_listener)
         return log, server
+
+    def _faults(self) -> list[Fault]:
+        """Without a free descriptor, the other checks cannot read their files."""
+        if is_exhausted():
+            node = self._settings.config.node_name
+            return [
+                Fault("TooManyOpenFiles", f"{node} has reached its limit of open files, so it accepts no connection")
+            ]
+        return [*self._sealed.faults(), *self._settings.faults()]
 
     async def _try_start(self) -> None:
         """Check what the next start would read. A disk that hangs must not hold up the verdict."""

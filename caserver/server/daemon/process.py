@@ -28,6 +28,8 @@ _DISK_FAILED = (
 _REMEDIES = {
     errno.ENOSPC: "make room on the disk of data_dir and start again: nothing that was acknowledged is lost",
     errno.EDQUOT: "raise the quota of the disk of data_dir and start again: nothing that was acknowledged is lost",
+    errno.EFBIG: "raise the limit of file sizes (ulimit -f) for data_dir and start again: nothing that was acknowledged is lost",
+    errno.EMFILE: "raise the limit of open files (ulimit -n, LimitNOFILE) and start again",
     errno.EIO: _DISK_FAILED,
     errno.EROFS: _DISK_FAILED,
     errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600)",

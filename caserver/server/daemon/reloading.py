@@ -19,6 +19,7 @@ from msgspec.structs import fields, replace
 
 from caserver.common.awaiting import shielded
 from caserver.common.environment import Clock, Workers
+from caserver.common.net.descriptors import is_exhausted
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.times import format_time
@@ -186,8 +187,8 @@ class Reloading:
         try:
             await self._workers.run(self._read)
         except InvalidConfig as exc:
-            return _Rejection(exc.detail, is_invalid=True, is_of_reload=False)
-        except OSError:  # for example, too many open files, which says nothing about the settings
+            return self._rejection if is_exhausted() else _Rejection(exc.detail, is_invalid=True, is_of_reload=False)
+        except OSError:  # it says nothing about the settings
             return self._rejection
         return None
 
@@ -200,8 +201,8 @@ class Reloading:
             _, _, keyring, _ = await self._workers.run(self._checked, plain, initialized)
             self._check_secrets(keyring)
         except InvalidConfig as exc:
-            return _Rejection(exc.detail, is_invalid=fresh is None)
-        except OSError:  # for example, too many open files, which says nothing about the settings
+            return self._rejection if is_exhausted() else _Rejection(exc.detail, is_invalid=fresh is None)
+        except OSError:  # it says nothing about the settings
             return self._rejection
         return None
 

@@ -2,6 +2,7 @@
 
 import json
 import re
+import resource
 import shutil
 import socket
 from contextlib import chdir
@@ -224,6 +225,18 @@ def test_a_server_that_ends_without_its_data_names_the_recovery(place, tmp_path)
         assert not typed([command, str(tmp_path / "saved.snap")], environ).code
 
     place.cluster.wait_for_log("data_dir has lost node.json, raft.log; follow: caserver help recovery", node)
+
+
+async def test_a_server_without_a_free_descriptor_is_not_blamed_for_its_settings(place):
+    _, node = others(place)
+    assert not (await place.type(["doctor"])).code  # which opens the connections between the servers
+    resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, 3))
+    restart = Hand(rf"on {node.name}, restart .* limit for open files", partial(place.restart, node))
+    operator = Operator(place, restart, untrue=["next start would fail"])
+
+    await operator.repair(DOCTOR)
+
+    assert f"{node.name} has reached its limit of open files" in operator.diary[0]
 
 
 async def test_a_cloned_server_is_named(place):
