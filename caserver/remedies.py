@@ -117,6 +117,12 @@ def hang_up(servers: str = "that server") -> Remedy:
     return outside(f"send {servers} SIGHUP (systemctl reload caserver)")
 
 
+def replace_partner_file(domain: str) -> Remedy:
+    """Return the steps that renew our copy of the roots of a partner without an endpoint."""
+    save = outside(f"save the present bundle of {domain} in the file partner.json")
+    return save.then(run("partners add -replace -profile=file -bundle=partner.json", f"-trust-domain={domain}"))
+
+
 def received(sentence: str, command: str) -> Remedy:
     """Return a remedy that an answer has only as a sentence, with the command in that sentence, if it has one."""
     return Remedy((Step(StepKind.OUTSIDE, sentence, command),))

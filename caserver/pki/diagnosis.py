@@ -450,6 +450,8 @@ def check_acceptance(
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
     for each in own:
         if each.fails_at is not None and each.fails_at <= now and not each.is_warning:
-            return Check("peer", f"{problem}, and the fault is in -cert: {each.result}", each.remedy, now)
+            return each._replace(
+                name="peer", result=f"{problem}, and the fault is in -cert: {each.result}", fails_at=now
+            )
     remedy = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
     return Check("peer", problem, cause.remedy if cause else remedy, now)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.connect_ca import text_of
+from caserver.cli.ca.doctor_partner import check_partner_leaf
 from caserver.cli.ca.doctor_printer import Examination
 from caserver.cli.ca.doctor_trial import WARNINGS, check_trial, fetch_trial
 from caserver.cli.ca.notices import problems_of_server
@@ -43,9 +44,9 @@ def check_subject(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup
         checks = [_check_trial(parsed, api, has_mldsa_root=checkup.has_mldsa_root)]
         caveats = WARNINGS
     elif parsed.text("tls"):
-        checks = _check_service(parsed, key, _bundle(api, checkup), now, has_mldsa_root=checkup.has_mldsa_root)
+        checks = _check_service(parsed, key, api, checkup)
     elif parsed.text("cert"):
-        checks = diagnosis.check_certificate(_read(parsed, "cert"), _bundle(api, checkup), now, key=key)
+        checks = _check_leaf(api, _read(parsed, "cert"), _bundle(api, checkup), now, key)
     else:
         checks = _check_csr(parsed, key, api, checkup)
     return Examination(Judgement([checkup.clock, *checks], {}), now, caveats)
@@ -96,10 +97,16 @@ def _read(parsed: Parsed, flag: str) -> str:
     return text_of(parsed.text(flag), f"-{flag}", may_be_der=True)
 
 
-def _check_service(
-    parsed: Parsed, key: Secret | None, bundle: TrustBundle, now: datetime, *, has_mldsa_root: bool
-) -> list[Check]:
+def _check_leaf(api: API, pem: str, bundle: TrustBundle, now: datetime, key: Secret | None = None) -> list[Check]:
+    checks = diagnosis.check_certificate(pem, bundle, now, key=key)
+    if checks[0].remedy and (of_partner := check_partner_leaf(api, pem, bundle.trust_domain, now)):
+        return [*of_partner, *checks[1:]]
+    return checks
+
+
+def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checkup) -> list[Check]:
     """Check the certificate and the roots of the service at -tls."""
+    bundle, now, has_mldsa_root = _bundle(api, checkup), checkup.now, checkup.has_mldsa_root
     if bool(parsed.text("cert")) != (key is not None):
         raise UsageError("to present a certificate to -tls, give both -cert and -key")
     address, own = parsed.text("tls"), _read(parsed, "cert") if key else ""
@@ -114,7 +121,7 @@ def _check_service(
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
     if key and (request or error):
-        of_own, cause = diagnosis.check_certificate(own, bundle, now), peer_roots.check_client_cas(bundle, request)
+        of_own, cause = _check_leaf(api, own, bundle, now), peer_roots.check_client_cas(bundle, request)
         acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
     def accepts(other: peer_roots.Chain) -> bool:

@@ -8,6 +8,7 @@ import pytest
 
 from caserver.cli.calls.retries import patiently
 from caserver.client import UnexpectedResponse
+from tests.testkit.api.acl_world import get
 from tests.testkit.api.partners import ROUND_TRIP
 from tests.testkit.cli import at_leader, with_partners
 
@@ -32,6 +33,26 @@ async def test_a_partner_that_answers_with_another_secret_needs_its_new_string(n
     await run(re.search(r"in the file partner.txt; then run: caserver (.*partner.txt)", found)[1])
     await net.clock.advance(ROUND_TRIP)
     assert "PartnerBundleStale" not in await us.problems()
+
+
+async def test_doctor_checks_the_leaf_of_a_partner_against_our_copy_of_its_roots(net, run, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    eu = await net.cluster("eu")
+
+    async def export():
+        (tmp_path / "partner.json").write_text((await get(eu.world, "/.well-known/spiffe-bundle")).text)
+
+    await export()
+    await run(f"partners add -service=web -trust-domain={eu.domain} -profile=file -bundle=partner.json")
+    await eu.do("rotate?without-cross-signing=true")
+    (tmp_path / "shop.pem").write_text((await eu.token("shop")).chain)
+
+    found = await run("doctor -cert=shop.pem", 1)
+
+    assert "leads to no root that we have" in found
+    await export()
+    await run(re.search(r"partner.json; then run `caserver (.*?)`", found)[1])
+    assert "which these services get: web" in await run("doctor -cert=shop.pem", 1)  # the clock of the test differs
 
 
 async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):

@@ -17,7 +17,7 @@ from caserver.health.faults import Fault
 from caserver.pki.certificates import describe
 from caserver.pki.keys import encode_pem
 from caserver.pki.spiffe_bundle import Owner, own_roots
-from caserver.remedies import outside, run, runbook
+from caserver.remedies import outside, replace_partner_file, run, runbook
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.federation.endpoints import Download, Fetcher, FetchFailed, interval
 from caserver.server.operations.federation import Fetched, PartnersRead, ReadPartners
@@ -118,9 +118,7 @@ class Refresh:
 
     def _staleness(self, partner: Partner) -> Fault | None:
         stale = partial(Fault, "PartnerBundleStale")
-        replace = outside(f"save the present bundle of {partner.trust_domain} in the file partner.json").then(
-            run("partners add -replace -profile=file -bundle=partner.json", f"-trust-domain={partner.trust_domain}")
-        )
+        replace = replace_partner_file(partner.trust_domain)
         progress = self._progress.get((partner.trust_domain, partner.added_at))
         if progress and self._has_lasted(progress.failing_since, FAILING_FOR):
             return progress.fault
