@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple, Never, cast
 
 from caserver.cli.access.texts import AccessPrinter
+from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.calls.endpoint import Endpoint
 from caserver.cli.calls.retries import status_of
@@ -50,6 +51,12 @@ class ACL:
     def now(self) -> datetime | None:
         """The time of the latest answer, by the clock of the server."""
         return server_now(self._answer.headers) if self._answer else None
+
+    def datacenter(self) -> str:
+        """Return the datacenter of the servers; empty if they do not tell, like Consul."""
+        return self._api.send(Action("read the datacenter"), routes.GET_CA_ROOTS).headers.get(
+            "X-Caserver-Datacenter", ""
+        )
 
     def ask[AnswerT, BodyT](
         self,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,6 +20,7 @@ from caserver.cli.access.acl import (
 )
 from caserver.cli.access.texts import PLAIN, AccessPrinter, metadata
 from caserver.cli.calls import routes
+from caserver.cli.calls.api import CallFailed
 from caserver.cli.frame.failures import Action, ActionByID, ActionFailed, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, Takes
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, short_ids
@@ -72,6 +74,13 @@ def _rules(acl: ACL) -> str:
     return rules
 
 
+def _warn_of_datacenters(acl: ACL) -> None:
+    if valid := acl.parsed.texts("valid-datacenter"):
+        with suppress(CallFailed):  # the policy is stored
+            if (here := acl.datacenter()) and here not in valid:
+                warn([f'the policy has no effect, because -valid-datacenter lacks "{here}"'])
+
+
 def _create_policy(acl: ACL) -> None:
     name = acl.parsed.text("name")
     if not name:
@@ -83,6 +92,7 @@ def _create_policy(acl: ACL) -> None:
         "Datacenters": acl.parsed.texts("valid-datacenter") or None,
     }
     created = acl.ask(Action("create new policy"), routes.PUT_ACL_POLICY, body=document)
+    _warn_of_datacenters(acl)
     acl.show(created, _policy_text, done=f'Created the policy "{name}".')
 
 
@@ -131,6 +141,7 @@ def _update_policy(acl: ACL) -> None:
         "Datacenters": parsed.texts("valid-datacenter") or kept.get("Datacenters"),
     }
     changed = acl.ask(ActionByID('update policy "{policy_id}"', policy_id=policy_id), route, body=change)
+    _warn_of_datacenters(acl)
     acl.show(changed, _policy_text, done="Policy updated successfully", was_first=True)
 
 

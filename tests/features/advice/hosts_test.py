@@ -80,6 +80,13 @@ async def test_the_token_of_a_running_agent_has_lost_its_policy(place):
     assert (await agent.renew()).status == 200
 
 
+async def test_a_policy_for_another_datacenter_gets_a_warning(place):
+    created = await place.run("caserver policies create batch -valid-datacenter=dc2")
+
+    assert 'no effect, because -valid-datacenter lacks "dc1"' in created
+    assert "Warning" not in await place.run("caserver policies update batch -valid-datacenter=dc1")
+
+
 async def test_an_expired_invitation_is_replaced(place):
     line = "caserver invite cache-1 -service=cache -ttl=1m"
     await place.run(line)
