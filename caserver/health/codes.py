@@ -236,6 +236,14 @@ CODES = READY_CODES | {
         run("holders", to="list these holders with their remedies"),
         WARNING,
     ),
+    "StolenLeavesValid": Code(
+        "The latest revocation could not withdraw a root, because caserver has not generated it. The warning ends when the "
+        "stolen leaves expire.",
+        outside("until then, let your programs refuse the stolen service").otherwise(
+            runbook("stolen-root", to="replace that root"), "if the leaves must end earlier"
+        ),
+        WARNING,
+    ),
     "RevocationSlow": Code(
         "The signing limit would make a revocation slow.", outside("raise the setting CSRMaxPerSecond"), WARNING
     ),

@@ -13,7 +13,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from caserver.common.environment import Clock, Entropy, Workers
+from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.health.codes import is_in_ready
 from caserver.health.faults import Fault
 from caserver.pki.post_quantum.library import TLSLibrary, own_library
@@ -142,7 +142,12 @@ def assemble(
 
     def of_state() -> tuple[Fault, ...]:
         state = log.state
-        return (*trust_faults(state), *authority.certificate_faults, *size_faults(state.acl), *omissions.faults(state))
+        return (
+            *trust_faults(state, epoch_seconds(clock)),
+            *authority.certificate_faults,
+            *size_faults(state.acl),
+            *omissions.faults(state),
+        )
 
     def of_parts(*, named: bool) -> tuple[Fault, ...]:
         """Only operators may read ``named`` faults."""

@@ -253,12 +253,24 @@ def _unlisted(leadership: Leadership) -> Fault:
     return Fault("NotListed", "this server is not on the list of servers, so it has no vote", remedy)
 
 
-def trust_faults(state: CAState) -> list[Fault]:
-    """Report an unfinished revocation, and each distrusted root that is still in the trust bundle."""
-    found = [_unfinished(state)] if is_unfinished(state) else []
+def trust_faults(state: CAState, now: int) -> list[Fault]:
+    """Report stolen leaves that still work, and each distrusted root that is still in the trust bundle."""
+    found = [_unfinished(state)] if is_unfinished(state) else _left_by_revocation(state, now)
     reason = "proxies still trust a root whose key is compromised"
     distrusted = (root.id for root in state.roots if root.distrusted_at is not None)
     return found + [Fault("RootDistrusted", reason, run("roots withdraw", root_id), root_id) for root_id in distrusted]
+
+
+def _left_by_revocation(state: CAState, now: int) -> list[Fault]:
+    """A revocation keeps each root that others may trust, too. The warning ends when an operator has given those up."""
+    job, until = job_of(state), state.revocation.valid_until if state.revocation else 0
+    if job is None or now >= until:
+        return []
+    kept = (root for root in state.roots if root.create_index < job.ended_index)
+    if not any(root.below or not root.custody.is_generated for root in kept):
+        return []
+    reason = f"stolen leaves may work until {format_time(until)}, because they lead to a root that caserver has not generated"
+    return [Fault("StolenLeavesValid", reason)]
 
 
 def _unfinished(state: CAState) -> Fault:

@@ -7,6 +7,7 @@ from caserver.pki.effect_report import Obstacle
 from caserver.pki.host_proof import make_proof
 from tests.features.advice.hands import REPAIRS, STARTS_AGENT, hands_at, steal
 from tests.testkit.api import machines
+from tests.testkit.api.fleet_changes import go_below_a_company
 from tests.testkit.api.led_fleet import QUIET
 from tests.testkit.api.revoking import new_key, read
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator
@@ -131,6 +132,27 @@ async def test_a_host_that_has_lost_its_grant(place, stolen):
 
     assert set(place.fleet.state.acl.host(place.callers[0].id).services) == {"metrics", "web"}
     require_refusals(place, stolen)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("end", ["roots", "time"])
+async def test_status_names_the_stolen_leaves_below_a_company_while_they_work(place, end):
+    await go_below_a_company(place.fleet)
+    await place.wait(QUIET)
+    stolen = await steal(place)
+    await place.run(REVOKE)
+    assert await place.fleet.accepts(stolen)
+
+    operator = Operator(place, facts=["must end earlier"], runbooks={"stolen-root": None})
+    await operator.repair()
+
+    assert operator.runbook == "stolen-root"
+    if end == "roots":
+        await place.run("caserver revoke -all -leave-root")
+    else:
+        await place.clock.advance(place.fleet.state.revocation.valid_until - place.clock.now().timestamp() + 1)
+    assert not await place.fleet.accepts(stolen)
+    assert "stolen leaves" not in (await place.type(["status"])).text
 
 
 @pytest.mark.slow
