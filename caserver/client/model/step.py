@@ -242,7 +242,8 @@ def _rescheduled(
     services, last = memory.services, memory.last_answer
     if has_jumped:  # the machine has slept through each pause, or a wrong clock has caused the pause
         services = {name: replace(each, order_from=-inf) for name, each in services.items()}
-    if last is not None and last.signing == answer.signing and memory.listed == ca.listed:
+    # The window varies with the fleet. A much shorter one follows a higher signing limit, and the servers expect it.
+    if last and last.signing == answer.signing and memory.listed == ca.listed and 2 * answer.window >= last.window:
         return services
     window = memory.window_of(answer) if memory.started_at is None else 0.0  # a new process may end soon
     return {name: leaves.following(each, answer.signing, window, now) for name, each in services.items()}

@@ -50,14 +50,14 @@ class Client:
         self.memory = step(self.memory, event, self.now)
         return self
 
-    def after(self, seconds, **changes):
+    def after(self, seconds, window=600, **changes):
         """Let time pass, change attributes, and get an answer. The last root is active."""
         vars(self).update(changes, elapsed=self.elapsed + seconds, index=self.index + 1)
         roots = tuple(
             Root("", each, self.links, describe(each).signing_key_id, each == self.roots[-1]) for each in self.roots
         )
         time = NOW.timestamp() + self.elapsed + self.follower
-        return self.take(RootsAnswer(TRUST_DOMAIN, roots, self.index, "ours", (), 0, time, window=600))
+        return self.take(RootsAnswer(TRUST_DOMAIN, roots, self.index, "ours", (), 0, time, window=window))
 
     def issue(self, service="web", seconds=72 * HOUR):
         wanted = order(service, start=NOW + timedelta(seconds=self.elapsed + self.leader))

@@ -52,6 +52,13 @@ def test_after_a_rotation_leaves_move_to_the_new_root_within_the_window():
     assert 540 < max(due) <= 600
 
 
+@pytest.mark.parametrize(("window", "latest"), [(30, range(25, 41)), (400, range(540, 601))])
+def test_only_a_much_shorter_window_brings_the_new_leaves_forward(window, latest):
+    due = Client(MANY).after(0, roots=(OLD, NEW)).after(10, window=window).memory.due.values()
+
+    assert int(max(due)) in latest
+
+
 def test_a_leaf_that_was_under_way_during_a_rotation_moves_too():
     client = Client()
     late = Signed((client.issue(),), client.memory.last_answer.signing)
