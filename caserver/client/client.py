@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.client.failures import (
+    HUNG_UP,
     PRINT_CA,
     ClientError,
     ConnectionCode,
@@ -466,7 +467,7 @@ class Client:
             reason = f"{through}no answer within {self._settings.read_timeout:g} seconds"
             remedy = "the change may have been made: check before you repeat it" if method != "GET" else ""
             return self._unanswered(method, target, reason, remedy, ConnectionCode.ANSWER_TIMEOUT)
-        remedy = "is this a plain HTTP address? For HTTPS use https://host:port"
+        remedy = HUNG_UP if self.is_https else "is this a plain HTTP address? For HTTPS use https://host:port"
         return self._unanswered(method, target, through + (str(exc) or type(exc).__name__), remedy)
 
     def _unanswered(
