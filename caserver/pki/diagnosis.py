@@ -272,7 +272,12 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
             f"the leaf of {service.service} is from another CA: its trust domain is {service.trust_domain}, "
             f"here it is {bundle.trust_domain}"
         )
-        return Check("leaf", problem, "get a leaf of this CA; to ask the other one, use -http-addr", now)
+        return Check(
+            "leaf",
+            problem,
+            "get a leaf of this CA, or add the other one with `caserver partners add`; to ask the other one, use -http-addr",
+            now,
+        )
     usage = extension(leaf, x509.KeyUsage)
     if usage is not None and (usage.key_cert_sign or usage.crl_sign):
         problem = f"the leaf of {service.service} may sign certificates or CRLs, so SPIFFE libraries reject it"

@@ -99,7 +99,7 @@ def _read(parsed: Parsed, flag: str) -> str:
 
 def _check_leaf(api: API, pem: str, bundle: TrustBundle, now: datetime, key: Secret | None = None) -> list[Check]:
     checks = diagnosis.check_certificate(pem, bundle, now, key=key)
-    if checks[0].remedy and (of_partner := check_partner_leaf(api, pem, bundle.trust_domain, now)):
+    if of_partner := check_partner_leaf(api, pem, bundle.trust_domain, now):
         return [*of_partner, *checks[1:]]
     return checks
 
@@ -117,10 +117,13 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     checks = diagnosis.check_certificate(
         chain, bundle, now, server_name=parsed.text("server-name"), host=_dns_name(parsed)
     )
+    was_asked = bool(key and (request or error))
+    if of_partner := check_partner_leaf(api, chain, bundle.trust_domain, now):
+        return of_partner + [_check_acceptance_by_partner(error, address, now)] * was_asked
     if checks[0].remedy and not parsed.text("server-name"):  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
-    if key and (request or error):
+    if was_asked:
         of_own, cause = _check_leaf(api, own, bundle, now), peer_roots.check_client_cas(bundle, request)
         acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
@@ -140,6 +143,11 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         found = [check_connection(exc, address)]
     doubted = {each.name for each in found}
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
+
+
+def _check_acceptance_by_partner(error: OSError | None, address: str, now: datetime) -> Check:
+    remedy = "check -cert with `caserver doctor -cert`; ask the partner whether that service gets our present roots"
+    return diagnosis.check_acceptance(error, address, now, cause=Check("peer", "", remedy))
 
 
 def _check_failure(error: OSError, address: str, *, has_mldsa_root: bool) -> Check:

@@ -2,15 +2,18 @@
 
 import json
 import re
+import ssl
 
 import jwt
 import pytest
 
 from caserver.cli.calls.retries import patiently
 from caserver.client import UnexpectedResponse
+from caserver.pki.keys import pkcs8_pem
 from tests.testkit.api.acl_world import get
 from tests.testkit.api.partners import ROUND_TRIP
 from tests.testkit.cli import at_leader, with_partners
+from tests.testkit.doubles.scripted_tcp import serving
 
 net = with_partners.net
 world = with_partners.world
@@ -53,6 +56,20 @@ async def test_doctor_checks_the_leaf_of_a_partner_against_our_copy_of_its_roots
     await export()
     await run(re.search(r"partner.json; then run `caserver (.*?)`", found)[1])
     assert "which these services get: web" in await run("doctor -cert=shop.pem", 1)  # the clock of the test differs
+
+
+async def test_doctor_accepts_the_service_of_a_partner(net, run, tmp_path):
+    us, eu = net.hosts["us.test"], await net.cluster("eu")
+    assert (await us.add(eu)).status == 200
+    shop = await eu.token("shop")
+    (file := tmp_path / "shop.pem").write_text(shop.chain + pkcs8_pem(shop.key).reveal())
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+
+    with serving(lambda connection, _: connection.recv(1), context) as url:
+        found = await run(f"doctor -tls={url.removeprefix('https://')}", 1)  # the clock of the test differs
+
+    assert ("leads to a root of the partner" in found, found.count("FAIL")) == (True, 1), found
 
 
 async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):
