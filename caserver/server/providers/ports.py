@@ -74,6 +74,7 @@ class Health(Struct, frozen=True):
     token_renews_at: float | None = None  # epoch seconds; None if a person must replace the token
     token_file: str = ""  # from which the leader reads the token
     warnings: tuple[Fault, ...] = ()  # unlike ``problems``, they do not make the server degraded
+    logs_in: bool = False  # the token comes from a login, so no person can replace it
     has_root: bool = True  # the provider still has the key that signs a new intermediate
 
 

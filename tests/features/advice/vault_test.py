@@ -97,6 +97,25 @@ async def test_status_is_not_healthy_right_after_a_refused_leaf(vault):
     assert "SigningFails" in (await vault.place.type(["status"])).text
 
 
+async def test_a_login_that_fails_gets_no_advice_to_set_a_token(vault):
+    ask, mount = vault.server.ask, f"{vault.root}-approle"
+    ask("POST", f"sys/auth/{mount}", {"type": "approle"})
+    ask("POST", f"auth/{mount}/role/ca", {"token_policies": [vault.root], "token_ttl": "1h"})
+    login = {"role_id": ask("GET", f"auth/{mount}/role/ca/role-id")["role_id"]}
+    login["secret_id"] = ask("POST", f"auth/{mount}/role/ca/secret-id", {})["secret_id"]
+    settings = " ".join(f"AuthMethod.Params.{name}={value}" for name, value in login.items())
+    await vault.place.run(
+        f"caserver config set TokenFile= AuthMethod.Type=approle AuthMethod.MountPath={mount} {settings}"
+    )
+    await vault.place.wait(10)
+    ask("DELETE", f"sys/auth/{mount}")
+    await vault.place.wait(40)
+
+    found = (await vault.place.type(["doctor", "-wait=0s"])).text
+
+    assert ("token expires" in found, "MountPath" in found, "Token=@" in found) == (True, True, False), found
+
+
 async def test_a_deleted_issuer_needs_no_operator(vault):
     for issuer in vault.server.issuers(vault.intermediate):
         vault.server.ask("DELETE", f"{vault.intermediate}/issuer/{issuer}")

@@ -212,6 +212,9 @@ def _last_third(not_before: int, not_after: int) -> int:
 
 
 def _replacement(health: Health) -> str:
+    if health.logs_in:  # a token would be refused beside the auth method
+        remedies = (fault.remedy for fault in health.problems if fault.remedy)
+        return _capitalized(next(remedies, outside("repair the login to Vault, or correct the setting AuthMethod")))
     if health.token_file:
         return f"Write a new token into {health.token_file} on the leader"
     return _capitalized(

@@ -86,6 +86,7 @@ class HealthCheck:
             issuer_missing=any(fault.code == "VaultIssuerMissing" for fault in problems),
             has_root=not of_root or bool(warnings),
             token_file=str(self.session.endpoint.token_file or ""),
+            logs_in=self.session.endpoint.login is not None,
             token_renews_at=None if expires is None or needs_person else now.timestamp() + renews_in,
             warnings=(*self._token.warnings, *warnings),
         )
