@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from errno import ENOENT
 from pathlib import Path
@@ -100,7 +100,7 @@ class API:
             settings = replace(settings, token=_read_token(file))
         self.other_token = _other_token(parsed, environ) if with_token else ""  # the remedy if the token is unknown
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
-        for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens):
+        for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens, *_ignored_address(parsed, environ)):
             complain(warning(text))
         others = () if parsed.text("http-addr") else _other_servers(settings.address, environ)
         if one_server and others:
@@ -222,6 +222,17 @@ def ignored_token_variable(environ: Mapping[str, str]) -> Iterator[str]:
         yield f"{ignored} is ignored, because {_first_set(TOKEN_FILES, environ)} is set; unset one of them"
 
 
+def _ignored_address(parsed: Parsed, environ: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning if a variable leads an admin shell away from its servers."""
+    listed, own = _listed_servers(environ), environ.get("CASERVER_HTTP_ADDR")
+    if own and own not in listed and environ.get("CONSUL_HTTP_ADDR") in listed and not parsed.text("http-addr"):
+        yield f"CASERVER_HTTP_ADDR leads to {without_password(own)}; to call the servers of admin.env, unset it"
+
+
+def _listed_servers(environ: Mapping[str, str]) -> Collection[str]:
+    return dict.fromkeys(environ.get("CASERVER_HTTP_SERVERS", "").replace(",", " ").split())
+
+
 def _ignored_tls(parsed: Parsed, environ: Mapping[str, str], settings: ClientSettings) -> Iterator[str]:
     """Yield a warning if a flag asks for a protection that the call does not have."""
     given = [each for each in ("ca-file", "ca-path", "client-cert", "client-key") if parsed.text(each)]
@@ -245,7 +256,7 @@ def _with_own_flags(error: ClientError) -> ClientError:
 
 def _other_servers(address: str, environ: Mapping[str, str]) -> Sequence[str]:
     """Return the listed servers other than ``address``. If it is not listed, it may be of another cluster, and has none."""
-    listed = dict.fromkeys(environ.get("CASERVER_HTTP_SERVERS", "").replace(",", " ").split())
+    listed = _listed_servers(environ)
     return [each for each in listed if each != address] if address in listed else ()
 
 

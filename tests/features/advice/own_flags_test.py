@@ -97,6 +97,18 @@ async def test_an_unknown_token_names_the_variable_that_hides_the_right_one(plac
     assert "send the token of CONSUL_HTTP_TOKEN_FILE, unset CASERVER_HTTP_TOKEN" in " ".join(printed.text.split())
 
 
+@pytest.mark.parametrize(("is_listed", "is_flag"), [(False, False), (True, False), (False, True)])
+def test_a_variable_that_leads_an_admin_shell_elsewhere_is_named(is_listed, is_flag):
+    with scripted_server() as server:
+        server.answers("Permission denied", 403)
+        listed = ["127.0.0.1:1", *[server.address] * is_listed]
+        environ = {"CASERVER_HTTP_SERVERS": ",".join(listed), "CONSUL_HTTP_ADDR": listed[0]}
+        flags = [f"-http-addr={server.address}"] * is_flag
+        printed = typed(["hosts", *flags], environ | {"CASERVER_HTTP_ADDR": server.address}).text
+
+    assert ("to call the servers of admin.env, unset it" in printed) == (not is_listed and not is_flag)
+
+
 def test_a_replaced_remedy_takes_its_commands_along():
     error = Conflict("it fails").with_remedy(run("rotate")).with_remedy(outside("wait"))
 
