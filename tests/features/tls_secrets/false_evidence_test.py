@@ -157,7 +157,9 @@ def test_the_plan_of_a_withdrawal_says_how_long_kubelets_need():
 
         found = world.operator.call("PUT", "/v1/connect/ca/withdraw", root=root, plan="true").json()
 
-        assert {"Code": "SecretsLoadLate", "Values": {"seconds": 120}} in found["WarningCodes"]
+        assert {"Code": "SecretsLoadLate", "Values": {"seconds": 120, "commands": ["caserver holders"]}} in found[
+            "WarningCodes"
+        ]
 
     play(story)
 

@@ -201,8 +201,8 @@ def test_a_service_that_the_token_lacks_stops_no_other_secret():
         restart_signers(world)
 
         (failing,) = world.holders()["Blockers"]["Named"]
-        assert (failing["Holder"], failing["Reason"]) == ("secret shop/pay-tls", "NoLeaf")
-        assert "check that its token allows the service" in failing["Remedy"]
+        assert (failing["Holder"], failing["Reason"]) == ("secret shop/pay-tls", "NoGrant")
+        assert "-append-service-identity=pay`" in failing["Remedy"]
         assert world.holders()["Verified"] == 1
 
     play(story)
