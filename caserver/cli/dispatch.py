@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from caserver.cli.ca.first_root import NO_TOKENS, may_lack_root, why_no_root
+from caserver.cli.ca.first_root import may_lack_root, why_no_token_works
 from caserver.cli.calls.api import API_FLAGS, CallFailed
 from caserver.cli.calls.spiffe_ids import with_names
 from caserver.cli.files.standard_streams import routed_output
@@ -137,6 +137,7 @@ def _explained(failure: CommandFailed) -> str:
     """Return the message of a failure. It must not blame a token that the server cannot know yet."""
     if isinstance(failure, CallFailed) and may_lack_root(failure):
         with suppress(ClientError):  # an answer that is not JSON
-            if why := why_no_root(failure.api):
-                return "\n".join(capitalized(line) for line in (NO_TOKENS, *why.splitlines()))
+            problem, why = why_no_token_works(failure.api)
+            if why:
+                return "\n".join(capitalized(line) for line in (problem, *why.splitlines()))
     return str(failure)

@@ -9,7 +9,7 @@ from http import HTTPStatus
 from typing import TYPE_CHECKING, Self
 
 from caserver.cli.ca import older_facts
-from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, NO_TOKENS, may_lack_root, why_no_root
+from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, may_lack_root, why_no_token_works
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed
@@ -131,17 +131,15 @@ class Checkup:
     def _refused(self, failure: CommandFailed, problems: Sequence[Degradation]) -> Judgement:
         """Return why the cluster could not be checked, with the chains and the ``problems``, which need no token."""
         chains = check_chains(self.facts)
-        if not (why := self._why_no_token_works(failure)):
+        problem, why = why_no_token_works(self._api) if may_lack_root(failure) else ("", "")
+        own = check_problems("this server", problems)
+        if not why:
             self.refusal = _refusal(failure)
-            return Judgement(with_causes([*chains, self.refusal, *check_problems("this server", problems)]), {})
+            return Judgement(with_causes([*chains, self.refusal, *own], is_led=False), {})
         self.refusal = Check("CA", "that needs a token", why)
-        cause = Check("CA", NO_TOKENS, why)
-        others = [problem for problem in problems if problem["Code"] not in BEFORE_FIRST_ROOT]
-        checks = [*(explained_by(check, [cause]) for check in chains), cause]
-        return Judgement([*checks, *(check_problems("this server", others) if others else ())], {})
-
-    def _why_no_token_works(self, failure: CommandFailed) -> str:
-        return why_no_root(self._api) if may_lack_root(failure) else ""
+        cause = Check("CA", problem, why)
+        others = [each for each in with_causes(own, is_led=False) if each.code and each.code not in BEFORE_FIRST_ROOT]
+        return Judgement([*(explained_by(check, [cause]) for check in chains), cause, *others], {})
 
 
 def _check_of(result: CheckResult) -> Check:

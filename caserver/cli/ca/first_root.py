@@ -17,7 +17,8 @@ from caserver.errors import ErrorCode
 if TYPE_CHECKING:
     from caserver.common.answers.servers import Degradation
 
-NO_TOKENS = "this server has no first root yet, so it accepts no token"
+_NO_ROOT = "this server has no first root yet, so it accepts no token"
+_NO_ELECTION = "this cluster has had no first leader yet, so it does not know the token that `init` has written"
 _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
 BEFORE_FIRST_ROOT = {*_CAUSES, "CANotInitialized"}  # ``why_no_root`` explains them all
 
@@ -41,6 +42,17 @@ def why_no_root(api: API) -> str:
             f"{api.ask(None, routes.GET_STATUS_LEADER)}. Read its log, or give its HTTP address to `caserver status -http-addr`"
         )
     return ""
+
+
+def why_no_token_works(api: API) -> tuple[str, str]:
+    """Return why a server refuses even the right token, and the cause of that; both are empty if it does not."""
+    if why := why_no_root(api):
+        return _NO_ROOT, why
+    with suppress(CommandFailed):  # a cluster from a backup has its roots at once
+        for problem in problems_of_server(api):
+            if problem["Code"] == "NotFounded":
+                return _NO_ELECTION, problem["Reason"]
+    return "", ""
 
 
 def _cause_of_no_root(problems: Iterable[Degradation]) -> Degradation | None:

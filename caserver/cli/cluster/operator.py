@@ -12,7 +12,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.frame.own_flags import with_own_flags
+from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn, warn_of_even_servers
@@ -21,7 +21,7 @@ from caserver.client import ClientError, UnexpectedResponse
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.errors import ErrorCode
-from caserver.remedies import runbook
+from caserver.remedies import run, runbook
 
 if TYPE_CHECKING:
     from caserver.common.answers.servers import Autopilot, RaftConfiguration, RaftServer, ServerHealth
@@ -49,7 +49,7 @@ def _list_servers(parsed: Parsed, environ: Mapping[str, str]) -> None:
         report = known.get(server["Node"])
         release = report["Version"] if report else ""
         servers.append({**server, "Health": _health(report, has_leader=has_leader), "Release": release})
-    listing = _listing(escaped(servers))
+    listing = _listing(escaped(servers), has_reports=bool(reports))
     show_list(parsed, {**configuration, "Servers": servers}, lambda _: peer_table(configuration), lambda _: listing)
 
 
@@ -80,7 +80,7 @@ def _health(server: ServerHealth | None, *, has_leader: bool) -> str:
     return "ok" if server["Healthy"] and has_leader else "behind" if has_leader else "running"
 
 
-def _listing(servers: list[ListedServer]) -> Listing:
+def _listing(servers: list[ListedServer], *, has_reports: bool) -> Listing:
     colours = {"ok": Colour.GOOD, "unreachable": Colour.BAD}
     rows = (
         (
@@ -97,7 +97,11 @@ def _listing(servers: list[ListedServer]) -> Listing:
         notes.append("The cluster has no leader, so the CA signs nothing. This list is the view of one server.")
     elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
         notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
-    if any(each["Health"] != "ok" for each in servers):
+    unlisted = [each for each in servers if has_reports and each["Health"] == "unknown" and not each["Voter"]]
+    for each in unlisted:  # only listed servers have a report, and only those concern doctor
+        add = run("cluster add", each["Node"], f"-address={each['Address']}", to="add it")
+        notes.append(f"{each['Node']} is connected, but no member; {with_own_flags_in(str(add), add.commands)}")
+    if any(each["Health"] != "ok" for each in servers if each not in unlisted):
         notes.append(f"For details and remedies, run `{with_own_flags('caserver doctor')}`.")
     empty = f"This server has not joined a cluster yet. Find out why with: {with_own_flags('caserver doctor')}"
     return Listing(("Name", "Address", "Role", "Health", "Release"), by_name(rows), empty, notes)

@@ -45,6 +45,7 @@ LARGE = 0.75  # share of the size limit of a restore from which a warning is sho
 
 _MAJORITY = run("cluster", to="see which servers are missing")
 _NEXT_ATTEMPT = wait(BACKUP_RETRY_MAX + 1, until="that server has tried again")
+_NOT_THE_DISK = _NEXT_ATTEMPT.otherwise(outside("repair the cause that this finding names"))  # such as a lost leader
 
 _log = structlog.get_logger("caserver.agent")
 
@@ -137,7 +138,7 @@ class BackupSchedule:
                 try:
                     await self._write_if_due(directory)
                 except CaserverError as exc:
-                    self._fail(exc.bare_detail, exc.remedy)
+                    self._fail(exc.bare_detail, exc.remedy or _NOT_THE_DISK)
                 except OSError as exc:
                     repair = write_remedy(exc, directory).on(self._log.leadership.node).then(_NEXT_ATTEMPT)
                     self._fail(f"{directory}: {exc.strerror or exc}", repair.otherwise(self._elsewhere()))

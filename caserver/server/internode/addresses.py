@@ -41,6 +41,7 @@ class AddressBook:
         self.first_contacts = sorted(blocks.keys() - {node})
         self.wanted: Mapping[str, ServerAddress | None] = dict.fromkeys(self.first_contacts)
         self.faults: dict[str, str] = {}  # why the last attempt failed, by name
+        self.refused: set[str] = set()  # the last attempt reached a server that does not fit into this cluster
         self.distrusted: set[str] = set()  # the last attempt got an answer, but showed no common cluster secret
         self.twins: dict[str, tuple[str, ...]] = {}  # the addresses of two processes with one name
         self.listens = node in blocks  # other servers can connect to this one
@@ -72,16 +73,15 @@ class AddressBook:
         """Note that the server answered at ``address``."""
         self._reached[name], self._failures[name] = address, 0
         self.faults.pop(name, None)
+        self.refused.discard(name)
         self.distrusted.discard(name)
 
-    def failed(self, name: str, fault: str, *, is_distrusted: bool = False) -> None:
+    def failed(self, name: str, fault: str, *, is_refused: bool = False, is_distrusted: bool = False) -> None:
         """Note that an attempt failed."""
         self._failures[name] = self._failures.get(name, 0) + 1
         self.faults[name] = fault
-        if is_distrusted:
-            self.distrusted.add(name)
-        else:
-            self.distrusted.discard(name)
+        for names, applies in ((self.refused, is_refused), (self.distrusted, is_distrusted)):
+            (names.add if applies else names.discard)(name)
 
     def _candidates(self, name: str) -> list[ServerAddress]:
         announced = self._announced.get(name)

@@ -34,7 +34,7 @@ def obstacle(node: str, members: Members) -> Fault | None:
     if needed is None:
         return None
     views = {peer: members.peers[peer] for peer in members.others}
-    missing = {peer: _shown(members, view.stage) for peer, view in views.items() if view.stage not in needed}
+    missing = {peer: _shown(members, peer) for peer, view in views.items() if view.stage not in needed}
     if distrusted := [peer for peer in missing if peer in members.addresses.distrusted]:
         return _without_common_secret(node, members, missing, distrusted)
     if not _has_import(members):
@@ -83,7 +83,10 @@ def _nobody_has_entries(members: Members) -> bool:
     return bool(stages) and stages <= WITHOUT_ENTRIES | {Stage.LEARNER}
 
 
-def _shown(members: Members, stage: Stage) -> str:
+def _shown(members: Members, peer: str) -> str:
+    stage = members.peers[peer].stage
+    if peer in members.addresses.refused:
+        return "a server answers there, but is refused; the log says why"
     if stage is Stage.UNKNOWN:
         return "not heard since this server started"
     if stage is Stage.LEARNER and _nobody_has_entries(members) and not _has_import(members):

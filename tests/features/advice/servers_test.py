@@ -239,6 +239,51 @@ async def test_a_server_without_a_free_descriptor_is_not_blamed_for_its_settings
     assert f"{node.name} has reached its limit of open files" in operator.diary[0]
 
 
+async def test_a_server_that_was_never_added_gets_its_command(place):
+    place.start(new := place.cluster.newcomer("ca4"))
+    environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+
+    line = wait_for(
+        "the advice", lambda: re.search("no member; .*run: caserver (.*)", typed(["cluster"], environ).text)
+    )
+
+    assert "doctor" not in line.string
+    assert not typed(line[1].split(), environ).code
+    assert re.search(rf"{new.name} .* follower", typed(["cluster"], environ).text)
+
+
+async def test_a_former_server_beside_a_restored_cluster_is_named_and_no_token_is_blamed(place, tmp_path):
+    environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+    assert not typed(["backup", str(tmp_path / "saved.snap")], environ).code
+    former, other = others(place)
+    place.lose(place.terminal, other)
+    for node in (place.terminal, other):
+        node.extra = [f"-restore={tmp_path / 'saved.snap'}"]
+    place.start(place.terminal, other)
+    environ["CONSUL_HTTP_TOKEN"] = "00000000-1111-2222-3333-444444444444"  # as `init -restore` writes a new one
+
+    for command in ("cluster", "doctor"):
+        text = wait_for("the refusal", partial(output_with, "but is refused", [command], environ))
+        assert f"{former.name} (a server answers there" in text
+        assert ("no first leader yet" in text, "lost-token" in text, "free space" in text) == (True, False, False)
+
+
+def output_with(words, command, environ):
+    return text if words in (text := " ".join(typed(command, environ).text.split())) else None
+
+
+async def test_a_demanded_client_certificate_is_named(place, tmp_path):
+    node, file = place.terminal, tmp_path / "https-ca.pem"
+    file.write_text(typed(["cluster", "https-ca"], {"CONSUL_HTTP_ADDR": node.url}).text)
+    config = json.loads(node.config_file.read_text())
+    node.config_file.write_text(json.dumps(config | {"verify_incoming": True, "ca_file": str(file)}))
+    place.restart(node)
+
+    text = typed(["roots", f"-http-addr=https://{LOOPBACK}:{config['ports']['https']}", f"-ca-file={file}"], {}).text
+
+    assert ("-client-cert" in text, "plain HTTP" in text) == (True, False), text
+
+
 async def test_a_cloned_server_is_named(place):
     _, original = others(place)
     clone = place.cluster.newcomer("clone")

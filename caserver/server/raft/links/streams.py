@@ -232,7 +232,7 @@ class Streams:
             try:
                 link, used = await self._reach(peer, address)
             except _Refused as exc:
-                addresses.failed(peer, f"{address}: {exc}", is_distrusted=isinstance(exc, _Distrusted))
+                addresses.failed(peer, f"{address}: {exc}", is_refused=True, is_distrusted=isinstance(exc, _Distrusted))
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
