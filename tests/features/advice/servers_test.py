@@ -262,8 +262,8 @@ async def test_a_former_server_beside_a_restored_cluster_is_named_and_no_token_i
     place.start(place.terminal, other)
     environ["CONSUL_HTTP_TOKEN"] = "00000000-1111-2222-3333-444444444444"  # as `init -restore` writes a new one
 
-    for command in ("cluster", "doctor"):
-        text = wait_for("the refusal", partial(output_with, "but is refused", [command], environ))
+    for command in ("hosts", "status -format=json"):
+        text = wait_for("the refusal", partial(output_with, "but is refused", command.split(), environ))
         assert f"{former.name} (a server answers there" in text
         assert ("no first leader yet" in text, "lost-token" in text, "free space" in text) == (True, False, False)
 
