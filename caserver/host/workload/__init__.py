@@ -10,7 +10,7 @@ Begin with ``process``. ``client.model`` decides when a leaf is renewed, and whi
 * ``delivery``: when files are written, and which command follows.
   ``files``: their names, formats and atomic replacement.
 * ``ownership``: which files are set aside as foreign. ``password``: the password of keystores.
-  ``occupancy``: keeps a second service out of a directory.
+  ``occupancy``: keeps a second service out of a directory. ``state_claim``: keeps a second agent out of a state file.
 * ``commands``: runs and retries ``exec``. ``turns``: delays it, so that replicas do not restart together.
 * ``check``: tests that a program serves its new leaf. ``check_names``: finds the SNI for that.
   ``given``: keeps former leaves for it.

@@ -55,7 +55,7 @@ class Occupancy:
             return
         with suppress(OSError), opened(workload.directory) as top:
             if top < resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2:  # connections need descriptors, too
-                fcntl.fcntl(top, fcntl.F_OFD_SETLK, _lock(fcntl.F_RDLCK, workload.service))
+                fcntl.fcntl(top, fcntl.F_OFD_SETLK, byte_lock(fcntl.F_RDLCK, _byte(workload.service)))
                 self._descriptors.append(os.dup(top))
         self._close_former()
 
@@ -79,21 +79,31 @@ def other_service(workload: Workload) -> tuple[str, bool]:
     except OSError:
         return "", False
     service = parse_service_uri(uri_sans(chain[0])[0]).service if chain else ""
-    return ("", False) if service in ("", workload.service) else (service, _is_locked(workload.directory, service))
+    return ("", False) if service in ("", workload.service) else (service, _is_occupied(workload.directory, service))
 
 
-def _is_locked(directory: Path, service: str) -> bool:
+def _is_occupied(directory: Path, service: str) -> bool:
     try:
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _lock(fcntl.F_WRLCK, service))
+            return is_locked(descriptor, _byte(service))
         finally:
             os.close(descriptor)
     except OSError:
         return False
+
+
+def is_locked(descriptor: int, start: int, length: int = 1) -> bool:
+    """Return whether another descriptor has a lock on one of these bytes; OSError."""
+    found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, byte_lock(fcntl.F_WRLCK, start, length))
     return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
 
 
-def _lock(kind: int, service: str) -> bytes:
+def byte_lock(kind: int, start: int, length: int = 1) -> bytes:
+    """Return the argument of ``fcntl`` for a lock."""
+    return _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
+
+
+def _byte(service: str) -> int:
     """All releases must compute the same byte."""
-    return _FLOCK.pack(kind, os.SEEK_SET, int.from_bytes(hashlib.sha256(service.encode()).digest()[:7]), 1, 0)
+    return int.from_bytes(hashlib.sha256(service.encode()).digest()[:7])

@@ -11,6 +11,7 @@ import os
 import signal
 import socket
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
@@ -70,6 +71,7 @@ from caserver.host.workload.machines import departure
 from caserver.host.workload.restart import recall, recall_in_time, remember
 from caserver.host.workload.settings import Settings, Workload
 from caserver.host.workload.sockets import Sockets
+from caserver.host.workload.state_claim import StateClaim
 from caserver.pki.effect_report import Obstacle, lasting_name
 
 if TYPE_CHECKING:
@@ -101,8 +103,11 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
         machine = Machine()
         if isinstance(settings.access.credentials, JoinedHost):
             settings = asyncio.run(first_join(settings, machine.runtime, machine.workers))
-        agent = Agent(read, environ, machine)
-        return asyncio.run(agent.run_once(settings) if once else _run_with_signals(agent, settings))
+        if once:
+            return asyncio.run(Agent(read, environ, machine).run_once(settings))
+        with closing(StateClaim()) as claim:
+            agent = Agent(lambda: claim.applied(read()), environ, machine)
+            return asyncio.run(_run_with_signals(agent, claim.applied(settings)))
     except (ClientError, OSError) as exc:
         _log.error("the workload agent cannot run", error=explained(exc))
         return EXIT_FAILED
