@@ -38,6 +38,7 @@ class AuditFile:
         self._key = keys.current()
         self._clock = clock
         self._descriptor: int | None = None
+        self._size = 0  # of the open file, after the last write
         self._end: End | None = None  # of the chain; None before the file was opened
         self._unannounced: bytes | None = None  # bytes after the last line, until ``trail opened`` is written
 
@@ -68,6 +69,7 @@ class AuditFile:
         self._descriptor = os.open(self._path, os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, _MODE)
         try:
             found, self._unannounced = self._inspected(self._path, self._descriptor)
+            self._size = os.fstat(self._descriptor).st_size
             self._end = self._end or found or _end_of_rotated(self._path) or End()
         except OSError:
             self.close()
@@ -116,13 +118,17 @@ class AuditFile:
             if whole and (last := parse(lines[whole - 1][:-1])) is not None:
                 self._end = last.end
             del records[:whole]
+            self._size += written
 
     def _is_rotated(self, descriptor: int) -> bool:
-        """Return whether the path has another file or none now."""
+        """Return whether the path has another file or none now, or the file was truncated, as by ``copytruncate``."""
         if self._path is None:
             return False
+        own = os.fstat(descriptor)
         try:
-            return not os.path.samestat(self._path.stat(), os.fstat(descriptor))
+            return not os.path.samestat(self._path.stat(), own) or (
+                stat.S_ISREG(own.st_mode) and own.st_size < self._size
+            )
         except FileNotFoundError:
             return True
 

@@ -160,6 +160,21 @@ def test_rotated_files_are_one_chain_in_any_order(tmp_path: Path) -> None:
     assert faults(path, *rotated) == ["audit.log.3: the lines just before sequence number 7 are missing"]
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_file_that_was_copied_and_truncated_goes_on_and_shows_lost_lines(tmp_path: Path, is_lost) -> None:
+    path, copy = tmp_path / "audit.log", tmp_path / "audit.log.1"
+    file = opened(path)
+    write(file, "copied")
+    copy.write_bytes(path.read_bytes())
+    if is_lost:
+        write(file, "lost")
+    path.write_bytes(b"")
+    write(file, "last")
+    file.close()
+
+    assert faults(path, copy) == ["audit.log: the lines just before sequence number 4 are missing"] * is_lost
+
+
 def test_the_chain_continues_after_a_rotation_while_the_server_was_stopped(tmp_path: Path) -> None:
     path, former = tmp_path / "audit.log", tmp_path / "audit.log-20261217"
     written(path, "web")
