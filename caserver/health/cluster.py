@@ -216,7 +216,11 @@ def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:
 
 
 def check_production(
-    health: Health, settings: Mapping[str, object], conditions: Sequence[Condition] = ()
+    health: Health,
+    settings: Mapping[str, object],
+    conditions: Sequence[Condition] = (),
+    *,
+    signs_for_anybody: bool = False,
 ) -> list[Check]:
     """Warn of everything that a production cluster lacks; ``settings`` are those of one server, or empty.
 
@@ -231,6 +235,12 @@ def check_production(
     elif settings.get("ACLDefaultPolicy") == "allow":
         problem = "the default policy of ACLs is allow, so a client without a token gets every identity"
         found.append((problem, outside("give the services tokens").then(run("acl enable -default-policy=deny"))))
+    elif signs_for_anybody:
+        problem = "the anonymous token has service:write, so a client without a token gets leaves"
+        read = run("tokens read 00000000-0000-0000-0000-000000000002", to="see its policies and services")
+        found.append(
+            (problem, read.then(outside("give the services tokens, and take that permission from the anonymous token")))
+        )
     found += _lacks_of_servers(settings, conditions) if settings else ()
     if len(health["Servers"]) < _SERVERS_MIN:
         found.append(

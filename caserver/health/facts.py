@@ -121,6 +121,7 @@ class Facts:
     chains: Check | None = None  # the result of an older server, which saves loading the certificate library
     services: Sequence[str] = ()  # with live leaves
     issuer: Issuer | None = None
+    signs_for_anybody: bool = False  # a caller without a token gets the leaves of some service
     login_risks: Sequence[LoginRisk] = ()
     tokens: Sequence[ManagementToken] = ()  # only after a restore
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first

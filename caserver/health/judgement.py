@@ -85,7 +85,13 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *_check_expiry(facts, reported),
         *(cluster.check_secret(facts.keyring) if facts.keyring else ()),
         *cluster.check_names(facts.services),
-        *(cluster.check_production(facts.health, facts.settings, facts.conditions) if facts.health else ()),
+        *(
+            cluster.check_production(
+                facts.health, facts.settings, facts.conditions, signs_for_anybody=facts.signs_for_anybody
+            )
+            if facts.health
+            else ()
+        ),
         *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
         *check_lost_hosts(facts.lost_hosts),
         *cluster.check_inherited_tokens(facts.tokens),

@@ -1,6 +1,7 @@
 """Hosts whose last service ends, and hosts that are out of contact. An agent cannot run without a service."""
 
 import json
+from functools import partial
 
 import pytest
 
@@ -85,6 +86,18 @@ async def test_a_policy_for_another_datacenter_gets_a_warning(place):
 
     assert 'no effect, because -valid-datacenter lacks "dc1"' in created
     assert "Warning" not in await place.run("caserver policies update batch -valid-datacenter=dc1")
+
+
+async def test_an_anonymous_token_that_gets_leaves_is_not_fit_for_production(place):
+    rules = 'caserver policies {} open \'-rules=service_prefix "" {{ policy = "{}" }}\''.format
+    await place.run(rules("create", "write"))
+    await place.run("caserver tokens update 00000000-0000-0000-0000-000000000002 -policy-name=open")
+    close = Hand("from the anonymous token", partial(place.run, rules("update", "read")))
+    operator = Operator(place, close)
+
+    await operator.repair()
+
+    assert operator.typed == ["caserver tokens read 00000000-0000-0000-0000-000000000002"]
 
 
 async def test_an_expired_invitation_is_replaced(place):

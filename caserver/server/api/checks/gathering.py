@@ -19,7 +19,7 @@ from caserver.health.facts import HOSTS, NO_ACL_READ, REPORTS, Facts, Gap, Login
 from caserver.health.faults import Fault
 from caserver.remedies import outside
 from caserver.server.acl.issuers.risks import stored_risks
-from caserver.server.acl.permissions import ACL_READ, AGENT_READ, Caller, Permission
+from caserver.server.acl.permissions import ACL_READ, AGENT_READ, SERVICE_WRITE, Caller, Permission
 from caserver.server.api.call import Call, NodeView
 from caserver.server.api.documents.ca import Cleanups, Forecast, Roots, instant, render
 from caserver.server.api.documents.debug_config import debug_config
@@ -228,6 +228,7 @@ class Gathering:
 
     def _read_tokens(self) -> None:
         node = self._node
+        self._facts.signs_for_anybody = not node.gate.would_refuse(Caller(), SERVICE_WRITE)
         restored = node.log.state.restored_index
         if restored and node.gate.mode.enabled and self._may(ACL_READ):
             self._facts.tokens = sorted(
