@@ -10,7 +10,7 @@ from caserver.common.former_sentences.health import advice_in
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
 from caserver.pki.checks import Check
-from caserver.pki.post_quantum.parameters import HYBRID_GROUP, MLDSA, NEWER_LIBRARY
+from caserver.pki.post_quantum.parameters import HYBRID_GROUP, MLDSA, library_remedy
 from caserver.remedies import outside
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ def check_signatures(found: AlgorithmsInForce | None) -> list[Check]:
             "MLDSAMissing",
             _SIGNATURES,
             f"{each['Name']} has {each['Library']}, so as the leader it cannot prove ML-DSA chains by TLS handshakes",
-            outside(NEWER_LIBRARY),
+            outside(library_remedy(each["Library"])),
         )
         for each in found["Servers"]
         if each["Library"] and not each["MLDSA"]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from caserver.common.text import pem
 from caserver.common.text.fields import Secret
 from caserver.pki.der import SEQUENCE, elements, sequence
-from caserver.pki.post_quantum.parameters import NEWER_LIBRARY, SETS
+from caserver.pki.post_quantum.parameters import SETS, library_remedy
 
 MAX_KEY_PEM_CHARS = 32 * 1024  # RSA-16384 in PEM has 13 KiB
 _OID = slice(8, 17)  # in a SubjectPublicKeyInfo of ML-DSA
@@ -53,4 +53,4 @@ def tls_problem(key: Secret | None) -> str:
     if ssl.OPENSSL_VERSION_INFO >= (3, 5):
         return ""
     version = " ".join(ssl.OPENSSL_VERSION.split()[:2])
-    return f"the key is an ML-DSA key, which {version} cannot use; give an EC or RSA key, or {NEWER_LIBRARY}"
+    return f"the key is an ML-DSA key, which {version} cannot use; give an EC or RSA key, or {library_remedy(version)}"

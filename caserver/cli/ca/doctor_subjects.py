@@ -31,7 +31,7 @@ from caserver.pki import diagnosis, peer_roots
 from caserver.pki.checks import Check
 from caserver.pki.diagnosis import TrustBundle, check_connection, has_mldsa_key
 from caserver.pki.post_quantum.library import own_library
-from caserver.pki.post_quantum.parameters import CLASSICAL, NEWER_LIBRARY
+from caserver.pki.post_quantum.parameters import CLASSICAL, library_remedy
 
 _OTHER_SITE = "If the port serves several sites, first give the name of the service in -server-name"
 
@@ -156,7 +156,8 @@ def _check_failure(error: OSError, address: str, *, has_mldsa_root: bool) -> Che
     if has_mldsa_root and "HANDSHAKE_FAILURE" in str(getattr(error, "reason", "")) and not own_library().has_mldsa:
         cause = f"this command has {own_library().version}, so it cannot check a service with an ML-DSA leaf"
         return found._replace(
-            result=f"{found.result}; {cause}", remedy=f"{NEWER_LIBRARY}. If it fails again, {found.remedy}"
+            result=f"{found.result}; {cause}",
+            remedy=f"{library_remedy(own_library().version)}. If it fails again, {found.remedy}",
         )
     return found
 
@@ -192,7 +193,7 @@ def _connect(parsed: Parsed, probe: Probe, own: str, key: Secret | None) -> tupl
 
 def _identity_remedy(own: str) -> str:
     if has_mldsa_key(own) and not own_library().has_mldsa:
-        return f"{own_library().version} cannot present an ML-DSA leaf; {NEWER_LIBRARY}"
+        return f"{own_library().version} cannot present an ML-DSA leaf; {library_remedy(own_library().version)}"
     return "Check them first, without -tls"
 
 

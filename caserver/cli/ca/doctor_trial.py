@@ -12,7 +12,7 @@ from caserver.cli.frame.failures import ActionFailed, Phrase
 from caserver.client.post_quantum.programs import Shake, verdict_of_program
 from caserver.pki.checks import Check
 from caserver.pki.post_quantum.library import own_library
-from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, NEWER_LIBRARY
+from caserver.pki.post_quantum.parameters import KNOWN_VERSIONS, library_remedy
 from caserver.pki.post_quantum.trial import DOUBTS, REFUSALS, UNTRIED, Trial, TrialAnswer, Verdict
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def check_trial(shake: Shake, trial: Trial, address: str, explain: Callable[[OSE
         return Check(_NAME, f"{address} accepts {subject}")
     if verdict is Verdict.OLD_LIBRARY:  # ours, so it says nothing about the program
         problem = f"{address} is unchecked: this command has {own_library().version}, which cannot present the chain"
-        return Check(_NAME, problem, NEWER_LIBRARY, is_warning=True)
+        return Check(_NAME, problem, library_remedy(own_library().version), is_warning=True)
     if verdict in REFUSALS:
         is_unoffered = verdict is Verdict.NOT_OFFERED
         hint = ", or add this algorithm to its signature algorithms" if is_unoffered else ""

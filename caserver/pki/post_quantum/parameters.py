@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from typing import NamedTuple
 
 MLDSA = "mldsa"  # as PrivateKeyType
 CLASSICAL = "ec"  # as LeafKeyType: a key on P-256
 HYBRID_GROUP, HYBRID_GROUP_ID = "X25519MLKEM768", 0x11EC  # the post-quantum key exchange of TLS
-NEWER_LIBRARY = "install caserver from its package, or run it on a Python with OpenSSL 3.5 or later, whose openssl.cnf allows ML-DSA"
 KNOWN_VERSIONS = (
     "ML-DSA works with OpenSSL 3.5 and later and with Go 1.27; it fails with OpenSSL 3.0, Go 1.26, Java 17 and Java 25"
 )
@@ -76,3 +76,11 @@ def name_of_key(public_key: bytes) -> str:
 def type_and_bits(name: str) -> tuple[str, int]:
     """Return the arguments for generating a key with this name; P-256 unless it names a parameter set."""
     return (MLDSA, SETS[name].bits) if name in SETS else ("ec", 256)
+
+
+def library_remedy(library: str) -> str:
+    """Return how a process gets ML-DSA. ``library`` is the one that lacks it, such as "OpenSSL 3.0.17"."""
+    found = re.match(r"OpenSSL (\d+)\.(\d+)", library)
+    if found and (int(found[1]), int(found[2])) >= (3, 5):
+        return "that release has ML-DSA, so allow it in openssl.cnf, or name another file in OPENSSL_CONF, and start caserver again"
+    return "install caserver from its package, or run it on a Python with OpenSSL 3.5 or later"

@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from caserver.pki.post_quantum.parameters import library_remedy
+
 pytestmark = pytest.mark.asyncio
 CASES = [
     "RootCertTTL=1h",
@@ -31,3 +33,16 @@ async def test_each_suggested_lifetime_is_accepted(place):
         refused |= {case: printed} if code else {}
 
     assert refused == {}
+
+
+@pytest.mark.parametrize(
+    ("library", "remedy"),
+    [
+        ("OpenSSL 3.0.17", "3.5 or later"),
+        ("OpenSSL 3.5.0", "openssl.cnf"),
+        ("OpenSSL 4.0.1", "openssl.cnf"),
+        ("LibreSSL 4.1.0", "3.5 or later"),
+    ],
+)
+def test_a_library_that_is_new_enough_needs_other_settings(library, remedy):
+    assert remedy in library_remedy(library)

@@ -8,7 +8,7 @@ from typing import Any
 
 from caserver.errors import CaserverError, InvalidConfig
 from caserver.pki.post_quantum.library import TLSLibrary
-from caserver.pki.post_quantum.parameters import NEWER_LIBRARY
+from caserver.pki.post_quantum.parameters import library_remedy
 from caserver.server.acl.permissions import Caller
 from caserver.server.operations.post_quantum import LibraryRead, ReadLibrary
 from caserver.server.operations.request import Request
@@ -36,7 +36,7 @@ class Libraries:
     async def require_mldsa(self) -> None:
         """Raise InvalidConfig unless every server has shown that it can prove an ML-DSA chain."""
         problems = [
-            f"{name} has {library.version}: {NEWER_LIBRARY}"
+            f"{name} has {library.version}: {library_remedy(library.version)}"
             if library
             else f"{name} does not answer: start it, or remove it"
             for name, library in (await self.of_servers()).items()

@@ -22,7 +22,7 @@ from caserver.common.notes import Note
 from caserver.common.text.quoting import first_few
 from caserver.errors import CaserverError, CommitUnknown, Conflict, InvalidConfig, InvalidRequest, NotLeader, TrialEnded
 from caserver.pki.effect_report import TAG_LENGTH
-from caserver.pki.post_quantum.parameters import NEWER_LIBRARY, SETS
+from caserver.pki.post_quantum.parameters import SETS, library_remedy
 from caserver.pki.post_quantum.trial import Trial
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.post_quantum import findings
@@ -133,7 +133,7 @@ class Trials:
         return (
             Note(
                 NoteCode.PROOF_WITHOUT_HANDSHAKES,
-                f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {NEWER_LIBRARY}",
+                f"{node} has {own.version}, so it checks ML-DSA chains without TLS handshakes; {library_remedy(own.version)}",
                 server=node,
                 library=own.version,
             ),
