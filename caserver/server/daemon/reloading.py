@@ -4,8 +4,8 @@ A reload reads all files again, checks everything, and only then applies what ma
 or key, leaves all settings as they are. Changes that need a restart are logged and not applied. The certificate of HTTPS
 is replaced without a reload. Other cluster secrets take effect in ``daemon/secret_change.py``.
 
-Files that the next start would refuse are a fault of this server, also without a reload. So is a failed reload, until a reload
-works or the files pass its checks.
+A failed reload is a fault of this server, because its next start would read the same files. The fault ends with a reload that
+works, or when the files pass the checks of a reload.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from msgspec.structs import fields, replace
 
 from caserver.common.awaiting import shielded
 from caserver.common.environment import Clock, Workers
-from caserver.common.net.descriptors import is_exhausted
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.text.times import format_time
@@ -34,8 +33,7 @@ from caserver.server.keys.https_ca import HttpsCA
 from caserver.server.keys.keyring import Keyring
 
 TLS_CHECK = 2.0  # seconds between two looks at the files of HTTPS and at the date
-FILES_CHECK = 2.0  # seconds between two looks at the settings while they have a fault
-START_CHECK = 30.0  # the same while they have none
+FILES_CHECK = 2.0  # seconds between two looks at the settings after a failed reload
 # Fields of AgentConfig that a reload applies. HTTPS itself cannot be turned on or off.
 RELOADABLE = frozenset(
     {"acl", "cluster_secrets", "http", "limits", "log_json", "log_level", "sealing", "snapshot", "tls"}
@@ -70,11 +68,10 @@ class Secrets(Protocol):
 
 
 class _Rejection(NamedTuple):
-    """Settings that a reload or a start would refuse."""
+    """Settings that a reload has refused."""
 
     faults: str  # one in each line
     is_invalid: bool = False  # by themselves, so a start would refuse them, too
-    is_of_reload: bool = True
 
 
 class Reloading:
@@ -104,7 +101,6 @@ class Reloading:
         self._sealed = sealed or SealedSecret(config, read=read, clock=clock, threads=workers)
         self._read, self._workers = read, workers
         self._rejection: _Rejection | None = None
-        self._is_watched = False  # the files can be read again; a pipe cannot
         self._check_connect = check_connect
         self._one_at_a_time = asyncio.Lock()
         self._started: asyncio.Future[tuple[Apply, Callable[[], bool]]] = asyncio.get_running_loop().create_future()
@@ -149,48 +145,23 @@ class Reloading:
             return found
 
     def faults(self) -> list[Fault]:
-        """Return the fault of the settings, unless the files of HTTPS or the secret have a fault with a more exact remedy."""
+        """Return the fault of a failed reload, unless the files of HTTPS or the secret have a fault with a more exact remedy."""
         others = {fault.code for fault in self._sealed.faults()} & {"SecretNotOpened", "SecretTrialFails"}
         if self._rejection is None or self.https_fault or others:
             return []
         first, *further = self._rejection.faults.splitlines()
-        node = self.config.node_name
-        if self._rejection.is_of_reload:
-            effect = ", and its next start would fail" if self._rejection.is_invalid else ""
-            reason = f"{node} could not reload its settings{effect}: {first}"
-        else:
-            reason = f"{node} runs, but its next start would fail: {first}"
+        effect = ", and its next start would fail" if self._rejection.is_invalid else ""
+        reason = f"{self.config.node_name} could not reload its settings{effect}: {first}"
         return [Fault("SettingsRejected", reason + (" (its log has more)" if further else ""))]
 
     async def watch_files(self) -> None:
-        """Check the files from time to time, until cancelled. It applies nothing."""
-        await shielded(self._started)
-        self._is_watched = await self._try_start() is None
-        looked_at = self._clock.monotonic()
+        """After a failed reload, repeat its checks until they pass; until cancelled. It applies nothing."""
+        _, initialized = await shielded(self._started)
         while True:
             await self._clock.sleep(FILES_CHECK)
-            if self._rejection is not None or self._clock.monotonic() - looked_at >= START_CHECK:
-                await self.check_files()
-                looked_at = self._clock.monotonic()
-
-    async def check_files(self) -> None:
-        """Check the files now, because an operator may restart this server."""
-        _, initialized = await shielded(self._started)
-        async with self._one_at_a_time:
-            if self._rejection is not None and self._rejection.is_of_reload:
-                self._rejection = await self._look_at_files(initialized=initialized())
-            elif self._is_watched:
-                self._rejection = await self._try_start()
-
-    async def _try_start(self) -> _Rejection | None:
-        """Return why the next start would refuse its settings."""
-        try:
-            await self._workers.run(self._read)
-        except InvalidConfig as exc:
-            return self._rejection if is_exhausted() else _Rejection(exc.detail, is_invalid=True, is_of_reload=False)
-        except OSError:  # it says nothing about the settings
-            return self._rejection
-        return None
+            async with self._one_at_a_time:
+                if self._rejection is not None:
+                    self._rejection = await self._look_at_files(initialized=initialized())
 
     async def _look_at_files(self, *, initialized: bool) -> _Rejection | None:
         """Return why a reload would fail now. It runs no command of a key service."""
@@ -201,8 +172,8 @@ class Reloading:
             _, _, keyring, _ = await self._workers.run(self._checked, plain, initialized)
             self._check_secrets(keyring)
         except InvalidConfig as exc:
-            return self._rejection if is_exhausted() else _Rejection(exc.detail, is_invalid=fresh is None)
-        except OSError:  # it says nothing about the settings
+            return _Rejection(exc.detail, is_invalid=fresh is None)
+        except OSError:  # for example, too many open files, which says nothing about the settings
             return self._rejection
         return None
 

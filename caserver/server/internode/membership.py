@@ -49,6 +49,7 @@ class Hello(msgspec.Struct, frozen=True):
     empty: bool = False  # it waits to form a new cluster, maybe only because -rejoin was forgotten
     since: int | None = None  # index at which the sender got its vote; None if it has not
     removed_at: int = 0  # index at which the name ``to`` was last removed, as far as the sender knows
+    process: str = ""  # random; it tells two processes of one server apart
     twins: tuple[_Text, ...] = ()  # the addresses of two processes that both run as ``to``
 
     def encode(self) -> bytes:

@@ -459,6 +459,7 @@ class RaftThread[Command, State, Result]:
             membership=membership,
             receive=log.take,
             on_link=log.link,
+            process=self._entropy.bytes(8).hex(),
             on_read=log.turn_now,
             on_defect=log.fail,
         )

@@ -239,8 +239,17 @@ async def test_a_server_without_a_free_descriptor_is_not_blamed_for_its_settings
     assert f"{node.name} has reached its limit of open files" in operator.diary[0]
 
 
+def newcomer(place, name):
+    """Prepare a further server. Other tests may run one, too, so it must not take the default port of HTTPS."""
+    node = place.cluster.newcomer(name)
+    config = json.loads(node.config_file.read_text())
+    config["ports"]["https"] = -1
+    node.config_file.write_text(json.dumps(config))
+    return node
+
+
 async def test_a_server_that_was_never_added_gets_its_command(place):
-    place.start(new := place.cluster.newcomer("ca4"))
+    place.start(new := newcomer(place, "ca4"))
     environ = {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
 
     line = wait_for(
@@ -279,17 +288,24 @@ async def test_a_demanded_client_certificate_is_named(place, tmp_path):
     node.config_file.write_text(json.dumps(config | {"verify_incoming": True, "ca_file": str(file)}))
     place.restart(node)
 
-    text = typed(["roots", f"-http-addr=https://{LOOPBACK}:{config['ports']['https']}", f"-ca-file={file}"], {}).text
+    flags = f"-http-addr=https://{LOOPBACK}:{config['ports']['https']}", f"-ca-file={file}"
+    text, of_write = (typed([*command, *flags], {}).text for command in (["roots"], ["services", "deny", "web"]))
 
     assert ("-client-cert" in text, "plain HTTP" in text) == (True, False), text
+    assert "check before you repeat it" in of_write
 
 
-async def test_a_cloned_server_is_named(place):
+@pytest.mark.parametrize("has_own_block", [True, False])
+async def test_a_cloned_server_is_named(place, has_own_block):
     _, original = others(place)
-    clone = place.cluster.newcomer("clone")
+    clone = newcomer(place, "clone")
     shutil.copytree(original.data_dir, clone.data_dir)
     config = json.loads(clone.config_file.read_text()) | {"node_name": original.name}
-    config["peer"][original.name] = config["peer"].pop("clone")
+    own = config["peer"].pop("clone")
+    if has_own_block:
+        config["peer"][original.name] = own
+    else:  # only its listeners differ
+        config |= {"bind_addr": "127.0.0.4", "ports": {"http": clone.http_port, "https": -1}}
     clone.config_file.write_text(json.dumps(config))
     clone.extra = []
 
@@ -302,7 +318,7 @@ async def test_a_cloned_server_is_named(place):
     await operator.repair(DOCTOR)
     assert not clone.running
     assert operator.diary[0].count("ServerDuplicated") == 1
-    assert all(node.server_address in operator.diary[0] for node in (original, clone))
+    assert all(node.server_address in operator.diary[0] for node in (original, clone)[: 1 + has_own_block])
 
 
 async def test_a_server_with_another_datacenter_is_named_before_it_leads(place):

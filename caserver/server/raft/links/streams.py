@@ -103,6 +103,7 @@ class _Link(Struct, frozen=True, eq=False):
 class _Origin(NamedTuple):
     """Tells the processes of one peer apart."""
 
+    process: str  # empty before release 0.6.0
     announced: str  # the address in its hello
     source: str  # of its connection
 
@@ -112,7 +113,7 @@ class Streams:
 
     ``receive`` gets the messages of a peer in order. ``on_link`` is called when the outgoing link to a peer comes up
     or goes down, the latter also during ``send``. ``on_read`` is called after each batch of messages that arrived together.
-    After ``on_defect`` the server must stop.
+    After ``on_defect`` the server must stop. ``process`` differs for each start of a server.
     """
 
     def __init__(
@@ -126,6 +127,7 @@ class Streams:
         receive: Callable[[str, Message], None],
         on_link: Callable[[str, bool], None],
         limits: Limits | None = None,
+        process: str = "",
         on_read: Callable[[], None] = lambda: None,
         on_defect: Callable[[Exception], None],
     ) -> None:
@@ -143,6 +145,7 @@ class Streams:
         self._outbound: dict[str, _Link] = {}
         self._inbound: dict[str, _Link] = {}
         self._origins: dict[str, list[_Origin]] = {}  # of the last inbound links of a peer that replaced each other
+        self._process = process
         self._twin_timers: dict[str, asyncio.TimerHandle] = {}
         self._framed: tuple[Message, bytes] = (Heartbeat(0), b"")  # the last message sent
         self._throttle = Throttle()
@@ -350,7 +353,9 @@ class Streams:
             self._authenticated(task)
         older = self._inbound.get(link.peer)
         self._inbound[link.peer] = link
-        self._note_origin(link.peer, _Origin(str(link.hello.address), address), replaces=older is not None)
+        self._note_origin(
+            link.peer, _Origin(link.hello.process, str(link.hello.address), address), replaces=older is not None
+        )
         if older is not None:
             older.abort()
         self._dial_all()
@@ -360,14 +365,14 @@ class Streams:
             self._unlink(link)
 
     def _note_origin(self, peer: str, origin: _Origin, *, replaces: bool) -> None:
-        """A server that has moved replaces its former link once. Only a twin comes back."""
+        """A server that restarts replaces its former link once. Only a twin comes back."""
         turns = self._origins[peer] = [*self._origins[peer][-2:], origin] if replaces else [origin]
         match turns:
-            case [first, other, again] if first == again != other:
-                by_address = first.announced != other.announced
-                self._note_twins(
-                    peer, tuple(sorted(each.announced if by_address else each.source for each in (first, other)))
-                )
+            case [first, other, again] if first.process == again.process != other.process:
+                places = {first.announced, other.announced}
+                if len(places) == 1 and first.source != other.source:
+                    places = {first.source, other.source}
+                self._note_twins(peer, tuple(sorted(places)))
 
     def _note_twins(self, name: str, places: tuple[str, ...]) -> None:
         twins = self._addresses.twins
@@ -433,7 +438,7 @@ class Streams:
 
     def _hello(self, to: str) -> bytes:
         hello = self._membership.hello(self._node, to=to, address=self._addresses.of(self._node))
-        return frame(replace(hello, twins=self._addresses.twins.get(to, ())).encode())
+        return frame(replace(hello, process=self._process, twins=self._addresses.twins.get(to, ())).encode())
 
     def _mistake(self, hello: Hello, peer: str) -> str | None:
         """Return why names or addresses are mixed up; the certificate of the other end names ``peer``."""
