@@ -65,9 +65,15 @@ CODES = READY_CODES | {
         names_server=True,
     ),
     "SettingsRejected": Code(
-        "The files of a server would fail at its next start, or its last [reload](configuration.md#reload) has failed and they "
-        "are not corrected yet. The server runs with its former settings.",
+        "The last [reload](configuration.md#reload) of a server has failed, and its files are not corrected yet. The server "
+        "runs with its former settings, but a restart would read these files.",
         outside("correct the settings of {server} before it restarts").then(hang_up()),
+        names_server=True,
+    ),
+    "StartWouldFail": Code(
+        "A server runs, but its settings, or a file that they name, have changed so that its next start would refuse them.",
+        outside("correct the settings of {server} before it restarts"),
+        WARNING,
         names_server=True,
     ),
     "TooManyOpenFiles": Code(

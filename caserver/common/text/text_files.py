@@ -12,8 +12,11 @@ import errno
 import os
 import re
 import shlex
+import stat
 import sys
-from contextlib import nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from functools import lru_cache
 from pathlib import Path
 from typing import BinaryIO, NoReturn
@@ -29,6 +32,7 @@ _REMEDIES: dict[int | None, str] = {  # if the path is not the cause
     errno.EMFILE: "raise the limit for open files (LimitNOFILE, or `ulimit -n`)",
     errno.ENFILE: "raise the machine's limit for open files (fs.file-max)",
 }
+_REFUSES_STREAMS = ContextVar("refuses streams", default=False)
 STANDARD_INPUT = "/dev/stdin"
 MAX_BYTES = 8 << 20  # the CA bundle of an operating system has about 1 MiB
 _CONTENT_MAX = 4096  # characters that are searched in place of a path
@@ -119,12 +123,28 @@ def _refuse(path: Path | str, exc: OSError) -> NoReturn:
     raise Unreadable(path, str(exc.strerror), remedy, exc.errno) from exc
 
 
+class IsStream(Exception):
+    """A path names a pipe or a device, whose content can be read only once."""
+
+
+@contextmanager
+def refusing_streams() -> Iterator[None]:
+    """Let ``read_bytes`` raise IsStream instead of waiting for a writer, or taking input that is meant for a reload."""
+    token = _REFUSES_STREAMS.set(True)
+    try:
+        yield
+    finally:
+        _REFUSES_STREAMS.reset(token)
+
+
 def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:
     """Return the content of a file or, for None, of standard input; Unreadable. ``limit`` is a multiple of 1 MiB."""
     path = file or "standard input"
     if file is None and sys.stdin is None:
         raise Unreadable(path, "it is closed", "name a file, or pipe the content into the command")
     try:
+        if _REFUSES_STREAMS.get() and (file is None or not stat.S_ISREG(file.stat().st_mode)):
+            raise IsStream
         with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
             raw = source.read(limit + 1)
     except OSError as exc:

@@ -10,6 +10,7 @@ Begin with ``daemon``.
 * ``backup_schedule``: when an automatic backup is written. ``from_snapshot``: starts a new cluster from a backup.
 * ``backup_guard``: stops a server whose data directory is lost, or older than its backups.
 * ``last_start``: notices a shared setting that has changed since the last start.
+  ``start_check``: notices files that the next start would refuse.
 * ``own_secret``: the secret that a single server makes itself.
   ``sealed_secret``: opens a sealed secret at start and reload.
 * ``secret_change``: adopts new cluster secrets.

@@ -49,9 +49,10 @@ from caserver.server.daemon.machine import (
 )
 from caserver.server.daemon.own_secret import keyring_of
 from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
-from caserver.server.daemon.reloading import FILES_CHECK, Reloading
+from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret, copied_by_unit
 from caserver.server.daemon.secret_change import SecretChange
+from caserver.server.daemon.start_check import StartCheck
 from caserver.server.daemon.supervision import Supervisor
 from caserver.server.keys.audit_keys import AuditKeys
 from caserver.server.keys.bootstrap_secret import BootstrapSecret
@@ -102,6 +103,7 @@ async def _serve(config: AgentConfig, read: Callable[[], AgentConfig], restore: 
 class _Agent:
     """One server and its process."""
 
+    _start_check: StartCheck  # set at the start
     _settings: Reloading  # set at the start, before ``_has_settings``
 
     def __init__(self, config: AgentConfig, read: Callable[[], AgentConfig], restore: Path | None) -> None:
@@ -186,6 +188,7 @@ class _Agent:
             check_connect=_initial_configuration,
             sealed=self._sealed,
         )
+        self._start_check = StartCheck(config.node_name, read=self._read, clock=clock, threads=DetachedWorkers())
         self._has_settings.set()
         listeners, waiting = len(self._settings.endpoints.listeners), config.limits.http_max_blocked_queries
         shares = Shares.of(raise_limit(), listeners=listeners, waiting=waiting)
@@ -245,6 +248,7 @@ class _Agent:
             "check process": checker.run,
             "secret watch": self._watch_secret,
             "settings watch": self._settings.watch_files,
+            "start check": self._start_check.watch,
             **server.background,
             **https,
         }.items():
@@ -259,12 +263,12 @@ class _Agent:
             return [
                 Fault("TooManyOpenFiles", f"{node} has reached its limit of open files, so it accepts no connection")
             ]
-        return [*self._sealed.faults(), *self._settings.faults()]
+        found = [*self._sealed.faults(), *self._settings.faults()]
+        return found if found or self._settings.https_fault else self._start_check.faults()  # those are more exact
 
     async def _try_start(self) -> None:
-        """Check what the next start would read. A disk that hangs must not hold up the verdict."""
-        files = wait_at_most(self._clock, FILES_CHECK, self._settings.check_files())
-        await asyncio.gather(files, self._sealed.try_now(lambda: self._settings.config))
+        """Check the settings and the secret of the next start."""
+        await asyncio.gather(self._start_check.check(), self._sealed.try_now(lambda: self._settings.config))
 
     async def _listen(self, stack: AsyncExitStack, server: Server, *, connections: int) -> None:
         config, endpoints = self._settings.config, self._settings.endpoints

@@ -11,6 +11,7 @@ from typing import NoReturn
 import structlog
 
 from caserver.common.environment import Clock
+from caserver.common.file_remedies import write_remedy
 from caserver.common.net.listening import CannotListen
 from caserver.common.net.unix_socket import UnixSocket
 from caserver.common.telemetry import logs
@@ -28,8 +29,10 @@ _DISK_FAILED = (
 _REMEDIES = {
     errno.ENOSPC: "make room on the disk of data_dir and start again: nothing that was acknowledged is lost",
     errno.EDQUOT: "raise the quota of the disk of data_dir and start again: nothing that was acknowledged is lost",
-    errno.EFBIG: "raise the limit of file sizes (ulimit -f) for data_dir and start again: nothing that was acknowledged is lost",
-    errno.EMFILE: "raise the limit of open files (ulimit -n, LimitNOFILE) and start again",
+    **{
+        number: str(write_remedy(OSError(number, ""), "data_dir"))
+        for number in (errno.EFBIG, errno.EMFILE, errno.ENFILE)
+    },
     errno.EIO: _DISK_FAILED,
     errno.EROFS: _DISK_FAILED,
     errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600)",

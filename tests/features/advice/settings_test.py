@@ -187,7 +187,7 @@ async def test_a_failed_reload_is_a_problem_until_the_file_is_correct(place):
     wait_for("the end of the problem without a reload", lambda: not at(place.terminal, STATUS).code or None)
 
 
-async def test_a_file_that_the_next_start_would_lack_is_a_problem_without_a_reload(place, tmp_path):
+async def test_a_file_that_the_next_start_would_lack_is_named_without_a_reload(place, tmp_path):
     node, file = other_follower(place), tmp_path / "secret"
     file.touch(mode=0o600)
     file.write_text(json.loads(node.config_file.read_text())["cluster_secret"])
@@ -197,10 +197,10 @@ async def test_a_file_that_the_next_start_would_lack_is_a_problem_without_a_relo
 
     for look in (DOCTOR, STATUS):
         code, text = at(place.terminal, look)
-        assert (code, f"{node.name} runs, but its next start would fail" in " ".join(text.split())) == (1, True), text
+        assert (code, f"{node.name} runs, but its next start would fail" in " ".join(text.split())) == (0, True), text
 
     back = Hand("correct the settings", partial(moved.rename, file))
-    await Operator(place, back, Hand("SIGHUP", partial(hang_up, node)), untrue=["could not reload"]).repair()
+    await Operator(place, back, untrue=["could not reload"]).repair()
 
 
 async def test_a_refused_secret_is_a_problem(place):
