@@ -51,6 +51,7 @@ class Processes:
         self.seen = LastSeenTable()
         self._calls = CallsWithoutToken()
         self.is_fleeting = False  # only a recent report shows that some process is connected
+        self._called_at = dict[str, float]()  # the latest contact with any token, by reporter
         self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
 
     def add(self, record: ContactRecord) -> None:
@@ -61,6 +62,8 @@ class Processes:
         else:
             self._calls.add_agent(caller, record.reporter, last_seen)
             self.seen.add(record, caller, last_seen)
+            if caller.kind is Kind.TOKEN:
+                self._called_at[record.reporter] = max(last_seen.called_at, self._called_at.get(record.reporter, 0))
 
     def add_order(self, service: str, holder: str, reporter: str, at: float) -> None:
         """Take an order that only the ledger shows."""
@@ -129,7 +132,8 @@ class Processes:
         """Let a connected agent fail whose token no longer allows its service. The servers drop its further reports."""
         acl = self._state.acl
         token = acl.tokens.get(holder.account) if holder.kind is Kind.TOKEN and acl.mode and acl.mode.enabled else None
-        if token is None or process.id or not process.is_listed:
+        has_other_token = process.last_seen.called_at < self._called_at.get(report.reporter, 0)
+        if token is None or process.id or not process.is_listed or has_other_token:
             return process
         if token.is_expired(self._now) or self._may_sign(holder.account, report.service):
             return process

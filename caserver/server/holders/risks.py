@@ -37,8 +37,7 @@ REFUSES_PEERS = f"it refuses its peers now, because it lacks the active root, an
 MAY_REFUSE_PEERS = f"it may refuse its peers now, and {MAY_TRUST_WITHDRAWN}"
 LACKS_ROOT = "it lacks the active root, and refuses new leaves that carry no cross-signed certificate"
 MAY_LACK_ROOT = "it may lack the active root, and then refuses new leaves that carry no cross-signed certificate"
-LEAF_REFUSED = "its leaf is under a root that has left the trust bundle"
-LEAF_LOST = "its leaf is under a root that a restore has lost, so peers that have never had that root refuse it"
+LEAF_REFUSED = "its leaf is under a root that has left the trust bundle, so peers without that root refuse it"
 LEAF_EXPIRES = "its leaf will expire"
 LEAF_MAY_EXPIRE = "its leaf will expire, unless the program loads a new one"
 
@@ -159,8 +158,7 @@ class _Outlook:
         now = self._now
         issuer = self._roots.get(report.path[0]) if report.path else None
         if report.path and issuer is None:
-            is_lost = self._state.restored_index and report.path[0] not in self._goal.barred
-            yield Risk(now, LEAF_LOST if is_lost else LEAF_REFUSED)
+            yield Risk(now, LEAF_REFUSED)
         elif issuer is not None and issuer.rotated_out_at is not None and not issuer.active:
             # The report has the expiry of the newest leaf, which the program has not loaded.
             yield Risk(max(now, min(report.not_after, issuer.rotated_out_at + issuer.leaf_ttl_max)), LEAF_EXPIRES)

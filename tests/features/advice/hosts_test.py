@@ -81,6 +81,29 @@ async def test_the_token_of_a_running_agent_has_lost_its_policy(place):
     assert (await agent.renew()).status == 200
 
 
+async def test_the_former_token_of_an_agent_may_lose_its_service_at_once(place):
+    agent = await place.fleet.reporting(await place.fleet.token("db"), configured=("db",))
+    await place.wait(5)
+    former = agent.id
+    agent.token = json.loads(await place.run("caserver tokens create -service-identity=db -format=json"))["SecretID"]
+    await agent.follow()
+    place.fleet.connect()
+
+    await place.run(f"caserver tokens update {former} -service-identity=other")
+    await place.wait(5)
+
+    assert "service:write" not in (await place.type(["doctor", "-wait=0s"])).text
+
+
+async def test_a_name_that_is_not_expired_gets_no_advice_to_replace_it(place):
+    await place.run("caserver invite cache-1 -service=cache -ttl=1m")
+    assert "-ensure" not in (await place.type(["invite", "cache-1", "-service=cache"])).text
+
+    await place.clock.advance(61)
+
+    assert "-ensure" not in (await place.type(["invite", "cache-1", "-service=cache", "-uses=5"])).text
+
+
 async def test_a_policy_for_another_datacenter_gets_a_warning(place):
     created = await place.run("caserver policies create batch -valid-datacenter=dc2")
 

@@ -96,7 +96,12 @@ class Hosts:
             is_expired = any(
                 not each.uses and (each.expires_at or inf) <= now for each in state.acl.hosts_named(request.name)
             )
-            check_name(state.acl, request.name, request.host_id, _REPLACE_EXPIRED if is_expired else None)
+            check_name(
+                state.acl,
+                request.name,
+                request.host_id,
+                _REPLACE_EXPIRED if is_expired and request.uses in {UNSET, 1} else None,
+            )
         uses = 1 if request.uses is UNSET else request.uses
         if not 1 <= uses <= USES_MAX:
             raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")
