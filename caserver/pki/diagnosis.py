@@ -243,7 +243,7 @@ def check_certificate(
         renewal = renewal.otherwise(_new_leaf(service), "otherwise")  # that leaf lacks the names of a host
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
         verified = server_name or (host if host_names(leaf) else "")
-        checks += [*check_service_names([service]), *_check_server_name(leaf, verified)]
+        checks += [*check_service_names([service]), *check_server_name(leaf, verified)]
     return checks if key is None else [*checks, _check_key(public_key_der(leaf), key)]
 
 
@@ -275,7 +275,7 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
         return Check(
             "leaf",
             problem,
-            "get a leaf of this CA, or add the other one with `caserver partners add`; to ask the other one, use -http-addr",
+            "get a leaf of this CA; to ask the other one, use -http-addr; if it should be a partner, see whether `caserver partners` lists it, and use a token with operator:read",
             now,
         )
     usage = extension(leaf, x509.KeyUsage)
@@ -286,7 +286,8 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
     return Check("leaf", f"service {service.service} in datacenter {service.datacenter}{names}")
 
 
-def _check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
+def check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
+    """Warn if clients that verify this name reject the leaf."""
     name, names = server_name.lower().removesuffix("."), host_names(leaf)
     with suppress(ValueError):
         name = str(ip_address(name))

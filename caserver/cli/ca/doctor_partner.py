@@ -19,6 +19,7 @@ from caserver.pki.bundle_list import BundleList
 from caserver.pki.certificates import load_certificate, uri_sans
 from caserver.pki.chain import time_fault
 from caserver.pki.checks import Check
+from caserver.pki.diagnosis import check_server_name
 from caserver.pki.paths import leaf_refusal
 from caserver.pki.spiffe import domain_of
 from caserver.remedies import Remedy, outside, replace_partner_file, run
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.federation import BundlesRequest
 
 
-def check_partner_leaf(api: API, pem: str, own_domain: str, now: datetime) -> list[Check]:
+def check_partner_leaf(api: API, pem: str, own_domain: str, now: datetime, server_name: str = "") -> list[Check]:
     """Return the checks of a leaf with its chain; none unless the caller can see that it is from a partner."""
     chain = []
     with suppress(WrongForm, InvalidConfig):
@@ -58,7 +59,12 @@ def check_partner_leaf(api: API, pem: str, own_domain: str, now: datetime) -> li
     refresh = (
         run("partners", to="see our last fetch") if partner["URLs"] else replace_partner_file(partner["TrustDomain"])
     )
-    return [leaf, _check_time(chain[0], now), _check_chain(chain, roots, ", ".join(services), refresh, now)]
+    return [
+        leaf,
+        _check_time(chain[0], now),
+        _check_chain(chain, roots, ", ".join(services), refresh, now),
+        *check_server_name(chain[0], server_name),
+    ]
 
 
 def _check_time(leaf: x509.Certificate, now: datetime) -> Check:

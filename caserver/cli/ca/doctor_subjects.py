@@ -118,7 +118,7 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         chain, bundle, now, server_name=parsed.text("server-name"), host=_dns_name(parsed)
     )
     was_asked = bool(key and (request or error))
-    if of_partner := check_partner_leaf(api, chain, bundle.trust_domain, now):
+    if of_partner := check_partner_leaf(api, chain, bundle.trust_domain, now, parsed.text("server-name")):
         return of_partner + [_check_acceptance_by_partner(error, address, now)] * was_asked
     if checks[0].remedy and not parsed.text("server-name"):  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")

@@ -13,6 +13,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Takes, UsageError
+from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import DETAILED, Listing, by_name, relative, show_list
 from caserver.cli.printers.output import as_json, format_flag, say, server_now, table, warn
@@ -124,6 +125,7 @@ def _listing(partners: list[Partner], now: datetime | None) -> Listing:
         for each in partners
     )
     errors = [_problem(each) for each in partners if each["Error"]]
+    errors += [f"If that lasts, get the remedy with: {with_own_flags('caserver doctor')}"] if errors else []
     return Listing(
         ("Trust Domain", "Services", "State", "Fetched", "Trusts Us"),
         by_name(rows),

@@ -38,6 +38,19 @@ async def test_a_partner_that_answers_with_another_secret_needs_its_new_string(n
     assert "PartnerBundleStale" not in await us.problems()
 
 
+async def test_each_of_two_failing_partners_keeps_its_remedy(net, run):
+    us = net.hosts["us.test"]
+    for name in ("asia", "eu"):
+        assert (await us.add(await net.cluster(name))).status == 200
+    net.cut.add("asia.test")
+    net.hosts["eu.test"] = await net.cluster("rebuilt", number=3)
+    await net.clock.advance(3 * ROUND_TRIP)
+
+    found = await run("doctor", 1)
+
+    assert ("reach the endpoint" in found, "partner.txt" in found) == (True, True)
+
+
 async def test_doctor_checks_the_leaf_of_a_partner_against_our_copy_of_its_roots(net, run, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     eu = await net.cluster("eu")
@@ -67,9 +80,14 @@ async def test_doctor_accepts_the_service_of_a_partner(net, run, tmp_path):
     context.load_cert_chain(file)
 
     with serving(lambda connection, _: connection.recv(1), context) as url:
-        found = await run(f"doctor -tls={url.removeprefix('https://')}", 1)  # the clock of the test differs
+        found = await run(
+            f"doctor -tls={url.removeprefix('https://')} -server-name=other.test", 1
+        )  # the clock of the test differs
 
     assert ("leads to a root of the partner" in found, found.count("FAIL")) == (True, 1), found
+    assert "clients that verify other.test reject the leaf" in found
+    file.write_text((await (await net.cluster("asia")).token("shop")).chain)
+    assert "is from another CA" in await run(f"doctor -cert={file}", 1)
 
 
 async def test_a_partner_is_added_from_a_file_changed_watched_and_removed(net, run, tmp_path):

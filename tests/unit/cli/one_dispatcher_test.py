@@ -23,6 +23,8 @@ PLAIN = [(file, node) for file, node in NODES if not file.startswith("released/"
 DISPATCHER = {"dispatch.py", "frame/verbs.py"}
 # Templates that all spellings print alike. Any other one needs its row in PHRASES.
 ONE_WORDING = {
+    "Cannot read the partners",
+    "Cannot read the roots of the partner",
     "Cannot find the leader",
     "Cannot read the cluster",
     "Cannot put the revocation on hold",

@@ -78,7 +78,8 @@ class Partners:
             result = await fetcher.fetch(replace(partner, bundle=Bundle(partner.bundle.roots)), state, owner)
         except FetchFailed as exc:
             leader = self._log.leadership.node
-            raise InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc}") from None
+            error = InvalidRequest(f"{leader} cannot fetch the bundle, so nothing has changed: {exc.fault.reason}")
+            raise (error.with_remedy(exc.fault.remedy) if exc.fault.remedy else error) from None
         if result.has_refused_root or (result.fault and not (result.bundle.roots or result.bundle.jwt_keys)):
             raise InvalidRequest(f"nothing has changed, because {printable(result.fault)}")
         return result

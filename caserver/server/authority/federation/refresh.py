@@ -75,7 +75,10 @@ class _Progress:
 
     @property
     def error(self) -> str:
-        return self.fault.text if self.fault else ""
+        """The fault for the list of partners. Only a finding can give a command the user's flags."""
+        if self.fault is None:
+            return ""
+        return self.fault.reason if self.fault.remedy and self.fault.remedy.commands else self.fault.text
 
     def is_restless(self, now: float) -> bool:
         return len(self.changed_at) == RESTLESS_CHANGES and now - self.changed_at[0] < RESTLESS_WITHIN
@@ -113,8 +116,8 @@ class Refresh:
                     fault._replace(reason=f"{partner.trust_domain}: {fault.reason}")
                 )
         if not named:
-            return tuple(Fault(code, "a partner is out of step", run("partners", to="see which one")) for code in found)
-        return tuple(same[0]._replace(reason="; ".join(fault.reason for fault in same)) for same in found.values())
+            return tuple(Fault(code, "a partner has a problem", run("partners", to="see which one")) for code in found)
+        return tuple(map(_joined, found.values()))
 
     def _staleness(self, partner: Partner) -> Fault | None:
         stale = partial(Fault, "PartnerBundleStale")
@@ -197,6 +200,12 @@ class Refresh:
         progress.fetched_at = epoch_seconds(self._clock)
         tell = outside(f"tell the operator of {partner.trust_domain}")
         return Fault("PartnerBundleStale", printable(result.fault), tell) if result.fault else None
+
+
+def _joined(faults: list[Fault]) -> Fault:
+    """Return the first fault with the reasons of all. A partner with another remedy keeps it in its reason."""
+    head = faults[0]
+    return head._replace(reason="; ".join(each.reason if each.remedy == head.remedy else each.text for each in faults))
 
 
 def _since(before: float | None, now: float, *, lasts: bool) -> float | None:
