@@ -19,6 +19,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from caserver.client.failures import (
     HUNG_UP,
+    NOT_PLAIN,
     PRINT_CA,
     ClientError,
     ConnectionCode,
@@ -463,11 +464,11 @@ class Client:
 
     def _failed(self, method: str, target: str, exc: Exception) -> ClientError:
         through = f"{self._through}: " if self._through else ""
+        caution = "the change may have been made: check before you repeat it" if method != "GET" else ""
         if isinstance(exc, TimeoutError):
             reason = f"{through}no answer within {self._settings.read_timeout:g} seconds"
-            remedy = "the change may have been made: check before you repeat it" if method != "GET" else ""
-            return self._unanswered(method, target, reason, remedy, ConnectionCode.ANSWER_TIMEOUT)
-        remedy = HUNG_UP if self.is_https else "is this a plain HTTP address? For HTTPS use https://host:port"
+            return self._unanswered(method, target, reason, caution, ConnectionCode.ANSWER_TIMEOUT)
+        remedy = f"{caution or 'try again'}; {HUNG_UP}" if self.is_https else NOT_PLAIN
         return self._unanswered(method, target, through + (str(exc) or type(exc).__name__), remedy)
 
     def _unanswered(
