@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from caserver.server.config.addresses import is_wildcard
+from caserver.server.config.addresses import is_ip, is_wildcard
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.known_keys import SHARED_KEYS
 from caserver.server.state.machine.rows import require_rows
@@ -44,7 +44,8 @@ def _https_address(own: OwnSettings) -> str | None:
     listening = [each for each in config.listen.https if isinstance(each, str)]
     if config.own_address in listening or any(map(is_wildcard, listening)):
         return _OWN_ADDRESS
-    return "only another address" if config.bind_addr == config.own_address or not config.public_https else _OWN_ADDRESS
+    is_local = is_ip(config.own_address) and config.bind_addr == config.own_address
+    return "only another address" if is_local or not config.public_https else _OWN_ADDRESS
 
 
 def _authorize_default(own: OwnSettings) -> str:
