@@ -6,6 +6,7 @@ Build one from ``run``, ``runbook``, ``outside`` and ``wait``, and print it with
 from __future__ import annotations
 
 import shlex
+from collections.abc import Iterable
 from enum import StrEnum
 from math import ceil
 from typing import NamedTuple
@@ -85,7 +86,9 @@ class Remedy(NamedTuple):
     @property
     def commands(self) -> tuple[str, ...]:
         """Each command in the sentence that calls the servers."""
-        return tuple(step.target for step in self.steps if step.target and step.kind is not StepKind.RUNBOOK)
+        return tuple(
+            line for step in self.steps if step.kind is not StepKind.RUNBOOK for line in step.target.splitlines()
+        )
 
     def __str__(self) -> str:
         """Return the remedy as one sentence, without a capital or a full stop."""
@@ -123,9 +126,9 @@ def replace_partner_file(domain: str) -> Remedy:
     return save.then(run("partners add -replace -profile=file -bundle=partner.json", f"-trust-domain={domain}"))
 
 
-def received(sentence: str, command: str) -> Remedy:
-    """Return a remedy that an answer has only as a sentence, with the command in that sentence, if it has one."""
-    return Remedy((Step(StepKind.OUTSIDE, sentence, command),))
+def received(sentence: str, commands: Iterable[str]) -> Remedy:
+    """Return a remedy that an answer has only as a sentence, with the commands in that sentence."""
+    return Remedy((Step(StepKind.OUTSIDE, sentence, "\n".join(commands)),))
 
 
 def wait(seconds: float, *, until: str) -> Remedy:

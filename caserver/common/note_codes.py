@@ -113,6 +113,7 @@ class NoteCode(StrEnum):
     REMOVE_OLD_ROOT_LATER = "RemoveOldRootLater", "after"
 
     # The warnings of a change of the CA.
+    REFUSAL_ADVISES = "RefusalAdvises", "commands"
     NO_ROOM_TO_CROSS_SIGN = "NoRoomToCrossSign", "root"
     MLDSA_DOES_NOT_CROSS_SIGN = "MLDSADoesNotCrossSign", "root"
     NOT_CROSS_SIGNED = "NotCrossSigned"

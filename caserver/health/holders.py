@@ -126,7 +126,7 @@ def _check_reloads(found: Holders) -> list[Check]:
     if not (holders := [holder for holder in named if holder.get("LacksReload") and holder["Risk"]]):
         return []
     text = f"{titles(holders)}: {holders[0]['Problem']}; {holders[0]['Risk']}"
-    return [finding("HolderBehind", "holders", text, outside(holders[0]["Remedy"]))]
+    return [finding("HolderBehind", "holders", text, _remedy_of(holders[0]))]
 
 
 def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
@@ -171,7 +171,7 @@ def _check_unseen(found: Holders, code: str) -> list[Check]:
     unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == code]
     if not unseen:
         return []
-    return [finding(code, "holders", f"{titles(unseen)}: {unseen[0]['Problem']}", outside(unseen[0]["Remedy"]))]
+    return [finding(code, "holders", f"{titles(unseen)}: {unseen[0]['Problem']}", _remedy_of(unseen[0]))]
 
 
 def _check_unverified(found: Holders) -> list[Check]:
@@ -237,11 +237,15 @@ def _check_holder(holder: Straggler, now: datetime) -> Check:
         code,
         "holders",
         text,
-        received(holder["Remedy"], holder.get("Command", "")) if holder["Remedy"] else None,
+        _remedy_of(holder) if holder["Remedy"] else None,
         fails_at=breaks_at,
         subject=subject,
     )
     return _with_grace(check, holder, now)
+
+
+def _remedy_of(holder: Straggler) -> Remedy:
+    return received(holder["Remedy"], holder.get("Commands", ()))
 
 
 def _with_grace(check: Check, source: Holders | Straggler, now: datetime) -> Check:
@@ -325,8 +329,7 @@ def _first_remedy(blockers: Blockers) -> Remedy:
     """Return the remedy of the first blocker."""
     if blockers["Named"]:
         holder = blockers["Named"][0]
-        text, command = holder["Remedy"], holder.get("Command", "")
-        return received(f"for {_title(holder)}, {text}", command)
+        return received(f"for {_title(holder)}, {holder['Remedy']}", holder.get("Commands", ()))
     if blockers["Vanished"]:
         dismissal = run("holders dismiss -vanished")
         return outside("start the vanished machines").otherwise(dismissal, "only if they no longer run")

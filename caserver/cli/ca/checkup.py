@@ -12,11 +12,10 @@ from caserver.cli.ca import older_facts
 from caserver.cli.ca.first_root import BEFORE_FIRST_ROOT, may_lack_root, why_no_token_works
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API, CallFailed
+from caserver.cli.calls.api import API
 from caserver.cli.calls.retries import status_of
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed
-from caserver.cli.frame.own_flags import with_own_flags_in
 from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import server_now
@@ -147,7 +146,7 @@ def _check_of(result: CheckResult) -> Check:
     return Check(
         result["Name"],
         result["Result"],
-        with_own_flags_in(result["Remedy"], result.get("Commands", ())),
+        result["Remedy"],
         datetime.fromisoformat(result["FailsAt"]) if result["FailsAt"] else None,
         is_warning=result["Severity"] == Severity.WARNING,
         code=result["Code"],
@@ -160,8 +159,6 @@ def _check_of(result: CheckResult) -> Check:
 def _refusal(failure: CommandFailed) -> Check:
     remedy = outside("try again, with a token that has operator:read in -token-file")
     if is_unknown_token(failure.__cause__):
-        if isinstance(failure, CallFailed) and failure.api.other_token:
-            remedy = outside(failure.api.other_token).otherwise(remedy)
         restore = runbook("restore", to="bring the data back")
         remedy = remedy.otherwise(restore, "only if the token is right and the servers have started empty")
     return Check("CA", str(failure), str(remedy))

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _NO_ROOT = "this server has no first root yet, so it accepts no token"
 _NO_ELECTION = "this cluster has had no first leader yet, so it does not know the token that `init` has written"
 _CAUSES = ("CATrouble", "NotFounded", "NotListed", "NoLeader", "NotAVoter")  # codes; the most telling one first
-BEFORE_FIRST_ROOT = {*_CAUSES, "CANotInitialized"}  # ``why_no_root`` explains them all
+BEFORE_FIRST_ROOT = {*_CAUSES, "CANotInitialized"}  # ``why_no_token_works`` explains them all
 
 
 def may_lack_root(failure: BaseException) -> bool:
@@ -30,7 +30,7 @@ def may_lack_root(failure: BaseException) -> bool:
     return lacks_token or is_unknown_token(cause)
 
 
-def why_no_root(api: API) -> str:
+def _why_no_root(api: API) -> str:
     """Return why the CA is not initialized; empty if it is, or if that is unknown. The requests need no token."""
     with suppress(CommandFailed):
         if api.ask(None, routes.GET_CA_ROOTS, query={"stale": ""})["TrustDomain"]:  # tokens exist from then on
@@ -46,7 +46,7 @@ def why_no_root(api: API) -> str:
 
 def why_no_token_works(api: API) -> tuple[str, str]:
     """Return why a server refuses even the right token, and the cause of that; both are empty if it does not."""
-    if why := why_no_root(api):
+    if why := _why_no_root(api):
         return _NO_ROOT, why
     with suppress(CommandFailed):  # a cluster from a backup has its roots at once
         for problem in problems_of_server(api):

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING
 from caserver.cli.ca.holders import Progress, is_partner, name_of, shared_remedy
 from caserver.cli.ca.told import Told
 from caserver.cli.frame.flags import Parsed
-from caserver.cli.frame.own_flags import with_own_flags
 from caserver.cli.printers.output import complain, counted, escaped, say_now
 from caserver.cli.printers.progress import shown_on, update
 from caserver.common.former_sentences.health import partner_domain
@@ -139,8 +138,7 @@ class WaitNarrator:
         self.told.add_holders(holders)
         if not new:
             return "."
-        given = dict.fromkeys(holder.get("Command", "") for holder in new)
-        commands = [command and with_own_flags(command) for command in given]
+        commands = [*dict.fromkeys(holder.get("Command", "") for holder in new)]
         words = f"; {shared_remedy(new[0])}"
         return "\n  ".join([words.rstrip(), *commands]) if commands[1:] else words + (commands[0] or ".")
 

@@ -218,8 +218,7 @@ def remedies(holders: Sequence[Straggler], label: Callable[[Sequence[Straggler]]
         if holder.get("Remedy"):
             sharing[holder["Problem"], shared_remedy(holder)].append(holder)
     for (_, words), own in sharing.items():
-        commands = (holder.get("Command", "") for holder in own)
-        lines = [*dict.fromkeys(command and with_own_flags(command) for command in commands)]
+        lines = [*dict.fromkeys(holder.get("Command", "") for holder in own)]
         if (more := len(lines) - _COMMANDS_MAX) > 0:
             lines[_COMMANDS_MAX:] = [f"and the same for {counted(more, 'other holder')}"]
         # A full stop would be copied with the command.

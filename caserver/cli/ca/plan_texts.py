@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.ca.holder_texts import HolderPrinter
 from caserver.cli.frame.flags import DRY_RUN, Parsed
+from caserver.cli.frame.own_flags import with_own_flags_in
 from caserver.cli.printers.output import as_json, complain, counted, escaped, say, say_now, table, warning
 from caserver.cli.printers.results import DRY_RUN_DONE
+from caserver.common.former_sentences.notes import notes_of
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.quoting import change_text
+from caserver.errors import COMMANDS
 
 if TYPE_CHECKING:
     from caserver.common.answers.ca import Plan, RootChange, SettingChange
@@ -33,7 +36,9 @@ class PlanPrinter:
             if blockers:
                 complain("\n" + "\n\n".join(blockers))
         elif plan and plan.get("Faults"):
-            say("This change would be refused:\n\n" + "\n".join(plan["Faults"]))
+            notes = notes_of(plan.get("Warnings"), plan.get("WarningCodes"))
+            commands = [command for note in notes for command in note.names(COMMANDS)]
+            say("This change would be refused:\n\n" + with_own_flags_in("\n".join(plan["Faults"]), commands))
         elif parsed.switch(DRY_RUN.name):
             say_now(self._planned(escaped(plan), blockers))
         else:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from errno import ENOENT
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -17,6 +19,7 @@ from caserver.cli.printers.output import complain, warning
 from caserver.client import Answer, Client, ClientError, ClientSettings, UnexpectedResponse
 from caserver.client.client import DEFAULT_ADDRESS, variable, variable_in_use
 from caserver.commands import TOKEN_FILES, TOKENS
+from caserver.common.file_types import is_file
 from caserver.common.text.fields import Secret
 from caserver.common.text.quoting import without_password
 from caserver.common.text.text_files import Unreadable, checked_path, read_text
@@ -67,8 +70,8 @@ class CallFailed(ActionFailed):
     def __init__(self, action: Phrase | None, cause: ClientError, api: API) -> None:
         super().__init__(action, _with_own_flags(cause))
         self.api = api
-        if cause.code is ErrorCode.UNKNOWN_TOKEN and api.other_token:
-            self.cause.remedy = api.other_token
+        if cause.code is ErrorCode.UNKNOWN_TOKEN:
+            self.cause.remedy = api.other_token() or cause.remedy
 
 
 class API:
@@ -98,7 +101,9 @@ class API:
             settings = replace(settings, token=None)
         elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
-        self.other_token = _other_token(parsed, environ) if with_token else ""  # the remedy if the token is unknown
+        self.other_token = (
+            partial(_other_token, parsed, environ) if with_token else str
+        )  # the remedy for an unknown token
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
         for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens, *_ignored_address(parsed, environ)):
             complain(warning(text))
@@ -197,10 +202,17 @@ def _first_set(names: Sequence[str], environ: Mapping[str, str]) -> str:
 def _other_token(parsed: Parsed, environ: Mapping[str, str]) -> str:
     """Return how to use the token of another variable, such as that of admin.env; empty if none is overridden."""
     used, *others = [name for name in parsed.token_variables if environ.get(name)] or [""]
-    others = [name for name in others if environ[name] != environ[used]]
+    others = [name for name in others if _token_in(name, environ) != _token_in(used, environ)]
     if not others or parsed.text("token") or parsed.text("token-file"):
         return ""
     return f"to send the token of {others[0]}, unset {used}, which overrides it"
+
+
+def _token_in(name: str, environ: Mapping[str, str]) -> str:
+    with suppress(OSError, ValueError):
+        if name in TOKEN_FILES and is_file(Path(environ[name])):
+            return Path(environ[name]).read_text().strip()
+    return environ[name].strip()
 
 
 def _ignored_tokens(parsed: Parsed, environ: Mapping[str, str], used: Secret | None) -> Iterator[str]:

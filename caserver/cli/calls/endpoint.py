@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 from urllib.parse import quote
 
-from caserver.cli.frame.own_flags import complete_notes
+from caserver.cli.frame.own_flags import complete_advice
 from caserver.client import Answer
 
 
@@ -29,5 +29,5 @@ class Endpoint[AnswerT, BodyT]:
     def decode(self, answer: Answer) -> AnswerT:
         """Return the document in an answer; ClientError if it is not JSON. Its members are not checked."""
         document: AnswerT = answer.json()
-        complete_notes(document)
+        complete_advice(document)
         return document

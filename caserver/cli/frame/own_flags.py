@@ -6,13 +6,9 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import TYPE_CHECKING
 
+from caserver import errors
 from caserver.common.text.quoting import printable, without_password
-from caserver.errors import COMMANDS
-
-if TYPE_CHECKING:
-    from caserver.common.answers.ca import Coded
 
 Given = Mapping[str, str | list[str] | bool]  # the values of flags, by name
 
@@ -46,22 +42,35 @@ def with_own_flags_in(remedy: str, commands: Iterable[str]) -> str:
     return remedy
 
 
-def complete_notes(document: object) -> None:
-    """Give these flags to the commands that the steps and warnings of an answer advise. Their codes list the commands."""
-    if not (_GIVEN.get() and isinstance(document, dict)):
-        return
+def complete_advice(document: object) -> None:
+    """Give these flags to the commands that an answer advises. A remedy lists them in ``Commands``, and a note in its code."""
+    match document if _GIVEN.get() else None:
+        case list(items):
+            for each in items:
+                complete_advice(each)
+        case {"Remedy": str(remedy), "Command": str(last), "Commands": [*commands]} as found if isinstance(found, dict):
+            found["Remedy"] = with_own_flags_in(remedy, map(str, commands))
+            found["Command"] = last and with_own_flags(last)
+        case dict(members):
+            _complete_notes(members)
+
+
+def _complete_notes(document: dict[str, object]) -> None:
     for name, member in document.items():
-        if isinstance(member, str) and (coded := document.get(f"{name}Code")):
-            document[name] = _completed(member, coded)
-        elif isinstance(member, list) and (codes := document.get(f"{name.removesuffix('s')}Codes")):
+        codes = document.get(f"{name.removesuffix('s')}Codes")
+        if isinstance(member, list) and isinstance(codes, list) and len(member) == len(codes):
             document[name] = [*map(_completed, member, codes, strict=True)]
         else:
-            complete_notes(member)
+            document[name] = _completed(member, document.get(f"{name}Code"))
+            complete_advice(member)
 
 
-def _completed(text: str, coded: Coded) -> str:
-    commands = coded["Values"].get(COMMANDS)
-    return with_own_flags_in(text, commands) if isinstance(commands, list) else text
+def _completed(text: object, coded: object) -> object:
+    """Users name the members of some answers, so only the whole shape proves a note."""
+    match text, coded:
+        case str(sentence), {"Code": str(), "Values": {errors.COMMANDS: [*commands]}}:
+            return with_own_flags_in(sentence, map(str, commands))
+    return text
 
 
 def flag_words(given: Given, names: Iterable[str]) -> Iterator[str]:

@@ -105,6 +105,7 @@ class Straggler(TypedDict):
     Pod: str
     PendingUntil: str | None
     Command: str
+    Commands: list[str]
     ID: str
     State: str
     IsChecked: bool

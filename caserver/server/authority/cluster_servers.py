@@ -15,6 +15,7 @@ from caserver.common.notes import Note
 from caserver.common.problems import Details
 from caserver.errors import CommitFailed, CommitUnknown, Conflict, InvalidRequest, NotFound, NotLeader, Unavailable
 from caserver.health.faults import Fault
+from caserver.remedies import run
 from caserver.server.acl.permissions import Caller
 from caserver.server.authority.clock_guard import LIMIT
 from caserver.server.authority.writes import Attempt, WriteHandlers
@@ -156,9 +157,8 @@ class ClusterServers:
         after = self._log.leadership
         if after.is_leader or after.leader is None:
             raise Unavailable(
-                f"leadership was not transferred: {request.to or 'the next server'} could not take it; "
-                "see /v1/operator/autopilot/health"
-            )
+                f"leadership was not transferred: {request.to or 'the next server'} could not take it"
+            ).with_remedy(run("cluster", to="see the state of each server"))
         if request.to not in (None, after.leader):  # another server won an election in the meantime
             raise Unavailable(
                 f"{after.leader} is the leader now, not {request.to}; to transfer it to {request.to}, try again"

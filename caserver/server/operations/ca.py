@@ -7,10 +7,11 @@ from enum import StrEnum
 
 import msgspec
 
+from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
 from caserver.common.problems import ExpiryKind
 from caserver.common.text.fields import Secret
-from caserver.errors import CaserverError
+from caserver.errors import COMMANDS, CaserverError
 from caserver.server.acl.permissions import OPERATOR_READ, OPERATOR_WRITE, SERVICE_WRITE, Caller
 from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.holders.findings import Finding
@@ -162,7 +163,16 @@ class Plan(Answer, frozen=True):
     def refused(cls, error: CaserverError, modify_index: int = 0) -> Plan:
         """Return the plan of a change that would be refused with this error."""
         faults = tuple(error.detail.splitlines())
-        return cls(Effect.NOTHING, modify_index, "the change is refused", faults, fault_code=error.code.value)
+        commands = error.values.get(COMMANDS, "").splitlines()
+        advice = Note(NoteCode.REFUSAL_ADVISES, "the refusal advises a command", commands=commands)
+        return cls(
+            Effect.NOTHING,
+            modify_index,
+            "the change is refused",
+            faults,
+            (advice,) if commands else (),
+            fault_code=error.code.value,
+        )
 
     @property
     def rotated(self) -> bool:

@@ -243,7 +243,7 @@ def test_rules_come_from_a_file_or_standard_input(
 
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b'acl = "read"')))
     session.run("policy", "create", "-name=web", "-rules=-", "-valid-datacenter=dc1", answers=(POLICY_DOCUMENT,))
-    assert session.sent() == {"Name": "web", "Description": "", "Rules": 'acl = "read"', "Datacenters": ["dc1"]}
+    assert session.sent(-2) == {"Name": "web", "Description": "", "Rules": 'acl = "read"', "Datacenters": ["dc1"]}
 
 
 def test_a_policy_can_be_read_by_name(session: Session) -> None:

@@ -1,6 +1,7 @@
 """A command that the command line advises reaches the servers that the present command has reached."""
 
 import asyncio
+import json
 import re
 
 import pytest
@@ -34,6 +35,7 @@ async def test_the_note_of_a_list_gets_the_flags(place):
     [
         ("roots renew-intermediate", "run: caserver rotate {}\n"),
         ("connect ca renew-intermediate", "run: caserver rotate {})\n"),
+        ("roots renew-intermediate -dry-run", "run: caserver rotate {}\n"),
         ("jwt-issuer rotate", "run: caserver jwt-issuer enable {}\n"),
         ("config set LeafKeyType=mldsa-65", "run: caserver config set PrivateKeyType=mldsa PrivateKeyBits=65 {}\n"),
     ],
@@ -55,6 +57,24 @@ async def test_the_remedy_in_a_warning_gets_the_flags(place, spelling):
 
     assert re.search(rf"run: caserver roots withdraw [\w:]+ {flag}\n", printed)
     assert f"after the withdrawal, run: caserver backup {flag}\n" in printed
+
+
+@pytest.mark.parametrize(
+    "line", ["holders", "holders -format=json", "doctor", "hosts read db-1", "roots withdraw -dry-run {}"]
+)
+async def test_each_command_in_the_remedy_of_a_holder_gets_the_flags_once(place, line):
+    flag = "-http-addr={}:{}".format(*place.world.server.addresses[0])
+    root = place.fleet.state.active_root.id
+    await place.fleet.stop(await place.fleet.checked("db-1", "db"))
+    await place.run("caserver hosts update web-1 -service=other")
+    await place.run("caserver rotate")
+    await place.wait(90)
+
+    text = (await place.type([*line.format(root).split(), flag])).text
+
+    advised = re.findall(r'run(?:: | `)(caserver [^`"\n]*)', text)
+    assert any("dismiss" in each for each in advised), text
+    assert [each for each in advised if each.count(flag) != 1] == []
 
 
 async def test_the_remedy_for_a_certificate_gets_the_flags(place):
@@ -95,6 +115,8 @@ async def test_an_unknown_token_names_the_variable_that_hides_the_right_one(plac
     printed = await asyncio.to_thread(typed, [command], environ)
 
     assert "send the token of CONSUL_HTTP_TOKEN_FILE, unset CASERVER_HTTP_TOKEN" in " ".join(printed.text.split())
+    file.write_text(environ["CASERVER_HTTP_TOKEN"])
+    assert "unset" not in (await asyncio.to_thread(typed, [command], environ)).text
 
 
 @pytest.mark.parametrize(("is_listed", "is_flag"), [(False, False), (True, False), (False, True)])
@@ -107,6 +129,15 @@ def test_a_variable_that_leads_an_admin_shell_elsewhere_is_named(is_listed, is_f
         printed = typed(["hosts", *flags], environ | {"CASERVER_HTTP_ADDR": server.address}).text
 
     assert ("to call the servers of admin.env, unset it" in printed) == (not is_listed and not is_flag)
+
+
+def test_members_that_a_user_has_named_are_no_notes():
+    mappings = {"country": "country", "countryCode": "code", "zones": ["a"], "zoneCodes": ["b", "c"]}
+    with scripted_server() as server:
+        server.answers(json.dumps({"Name": "m", "Type": "jwt", "Config": {"ClaimMappings": mappings}}))
+        code, text = typed(["auth-methods", "read", "m", "-format=json", f"-http-addr={server.address}"], {})
+
+    assert (code, json.loads(text)["Config"]["ClaimMappings"]) == (0, mappings)
 
 
 def test_a_replaced_remedy_takes_its_commands_along():

@@ -6,7 +6,6 @@ import pytest
 
 from caserver.pki.post_quantum.parameters import library_remedy
 
-pytestmark = pytest.mark.asyncio
 CASES = [
     "RootCertTTL=1h",
     "LeafCertTTL=1s",

@@ -75,6 +75,7 @@ class Straggler(Document, frozen=True):
         datetime | None, Meta(description="In Holders: when the grace of a failed order ends; otherwise null.")
     ] = None
     command: Annotated[str, Meta(description="The command with which Remedy ends; otherwise empty.")] = ""
+    commands: Annotated[tuple[str, ...], Meta(description="All commands in Remedy that call the servers.")] = ()
     id: Annotated[str, Meta(description="Short; the same for all services of a holder.")] = ""
     state: HolderState = HolderState.UPDATING
     is_checked: Annotated[
@@ -113,6 +114,7 @@ class Straggler(Document, frozen=True):
             pod=found.pod,
             pending_until=end_of_grace([(found, risk)]),
             command=remedy.ending,
+            commands=remedy.commands,
             id=short_id(found.holder, found.host_id),
             state=found.state,
             is_checked=found.reason in _SEEN_BY_CHECK,

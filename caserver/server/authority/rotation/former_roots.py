@@ -23,7 +23,7 @@ from caserver.errors import Conflict, InvalidConfig, RateLimited
 from caserver.pki.certificates import describe, load_certificate, public_key_der
 from caserver.pki.chain import named
 from caserver.pki.post_quantum.parameters import CLASSICAL, type_and_bits
-from caserver.remedies import run
+from caserver.remedies import Remedy, run
 from caserver.server.authority.ca_keys import CAKeys
 from caserver.server.authority.exclusive_tasks import ExclusiveTasks
 from caserver.server.authority.machines.revoking import departure_warnings
@@ -528,7 +528,7 @@ def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> 
     timing = Timing.of(state, now, RENEW_WINDOW_MIN)
     evidence = weigh(state, census, Goal.without(state, gone), timing, going=gone)
     names = defaultdict[tuple[str, str, str], list[str]](list)
-    texts = dict[tuple[str, str, str], str]()
+    remedies = dict[tuple[str, str, str], Remedy]()
     for each in (
         each for each in evidence.findings if each.reason not in {Reason.MOVING, Reason.NO_NEW_LEAF, Reason.POD}
     ):
@@ -536,16 +536,16 @@ def _reported(state: CAState, census: Census, gone: Sequence[str], now: int) -> 
         problem, remedy = words_of(each)
         key = each.reason, problem, str(remedy).removesuffix(remedy.ending)
         names[key].append(f"{each.service} on {each.holder}{contact}")
-        if texts.setdefault(key, text := f"{problem}; {remedy}") != text:  # each holder has a command of its own
-            texts[key] = f"{problem}; for the remedy of each one, {run('holders')}"
+        if remedies.setdefault(key, remedy) != remedy:  # each holder has a command of its own
+            remedies[key] = run("holders").given("for the remedy of each one")
     found = [
         Note(
             NoteCode.HOLDERS_BEHIND,
-            f"{_some(holders)}: {texts[key]}",
+            f"{_some(holders)}: {key[1]}",
             reason=str(key[0]),
             holders=holders,
             count=len(holders),
-        )
+        ).with_remedy(remedies[key])
         for key, holders in names.items()
     ]
     return found + ([READERS] if census.is_bundle_read or evidence.serves_bundle else [])
