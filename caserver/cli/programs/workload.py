@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -208,7 +209,13 @@ def _workload(parsed: Parsed, environ: Mapping[str, str]) -> int:
     with loading():
         # Imported here because it loads asyncio and the certificate library.
         from caserver.host.workload import process  # noqa: PLC0415
-    return process.run(partial(_read, parsed, environ), environ, once=parsed.switch("once"))
+    places = (
+        *parsed.texts("config-file"),
+        parsed.text("out"),
+        parsed.text("socket"),
+    )  # they outlast a change of services
+    mark = "\0".join(os.path.normpath(Path(each).absolute()) for each in places if each)
+    return process.run(partial(_read, parsed, environ), environ, once=parsed.switch("once"), mark=mark)
 
 
 COMMANDS = (

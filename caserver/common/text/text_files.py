@@ -143,7 +143,9 @@ def read_bytes(file: Path | None, limit: int = MAX_BYTES) -> bytes:
     if file is None and sys.stdin is None:
         raise Unreadable(path, "it is closed", "name a file, or pipe the content into the command")
     try:
-        if _REFUSES_STREAMS.get() and (file is None or not stat.S_ISREG(file.stat().st_mode)):
+        if _REFUSES_STREAMS.get() and (
+            file is None or stat.S_IFMT(file.stat().st_mode) in {stat.S_IFIFO, stat.S_IFCHR, stat.S_IFSOCK}
+        ):
             raise IsStream
         with nullcontext(sys.stdin.buffer) if file is None else file.open("rb") as source:
             raw = source.read(limit + 1)

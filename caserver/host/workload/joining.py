@@ -44,6 +44,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import ErrorCode
 from caserver.host.workload.access import KEY_FILE, Access, ClocksDiffer, JoinedHost, leaf_hashes
 from caserver.host.workload.settings import Settings
+from caserver.host.workload.state_claim import state_files
 from caserver.pki.ca_list import fingerprint
 from caserver.remedies import outside
 
@@ -138,7 +139,7 @@ def join_with(
         pems = ca.authorities.pems if given.fingerprints else ()
         if pems:
             ca.authorities.warn_of_others(settings)
-        inherited = leaf_hashes(read_state(wanted.state_path))
+        inherited = _present_leaves(state_dir, wanted.state_path)
         joined = _Joined(addresses, pems, trust_domain, (given.host,), given.fixed, inherited)
         own_id = answer.headers.get("X-Caserver-Member")
         if isinstance(given, MachineString):
@@ -197,12 +198,19 @@ def _record(state_dir: Path, joined: _Joined, key: StoredKey, own_id: str | None
         _write(state_dir, msgspec.structs.replace(joined, hosts=hosts, ids=ids), key)
 
 
+def _present_leaves(state_dir: Path, state_file: Path) -> tuple[str, ...]:
+    """Name the leaves of all agents of this host. After a join, none may keep a key that a copy of the machine has."""
+    return tuple(name for file in state_files(state_dir, state_file) for name in leaf_hashes(read_state(file)))
+
+
 def record_return(state_dir: Path, state_file: Path, answer: Answer) -> None:
     """Store that a running machine has joined again with a JWT; OSError or ClientError. Its present leaves are then due."""
     with _locked(state_dir):
         if (joined := _read(state_dir, repair=True)) is not None:
             ids = joined.ids | {joined.hosts[-1]: answer.headers.get(_HOST, "")}
-            _write(state_dir, msgspec.structs.replace(joined, ids=ids, inherited=leaf_hashes(read_state(state_file))))
+            _write(
+                state_dir, msgspec.structs.replace(joined, ids=ids, inherited=_present_leaves(state_dir, state_file))
+            )
 
 
 def host_id(state_dir: Path) -> str | None:

@@ -88,11 +88,11 @@ _LEAVE_WITHIN = 3.0  # seconds that the agent waits for each request at its end
 _log = structlog.get_logger("caserver.workload")
 
 
-def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool = False) -> int:
+def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool = False, mark: str = "") -> int:
     """Run until SIGTERM or SIGINT; return 0 then, and 1 after a failure, which is logged.
 
     ``read`` reads the settings, also for each reload; InvalidConfig if they are invalid. With ``once``, get a new certificate
-    for each service, and end after the files are written and the commands have succeeded.
+    for each service, and end after the files are written and the commands have succeeded. ``mark`` is for ``StateClaim``.
     """
     settings = read()
     os.umask(0o022)  # services must reach their files; each key gets its own mode
@@ -105,7 +105,7 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
             settings = asyncio.run(first_join(settings, machine.runtime, machine.workers))
         if once:
             return asyncio.run(Agent(read, environ, machine).run_once(settings))
-        with closing(StateClaim()) as claim:
+        with closing(StateClaim(mark)) as claim:
             agent = Agent(lambda: claim.applied(read()), environ, machine)
             return asyncio.run(_run_with_signals(agent, claim.applied(settings)))
     except (ClientError, OSError) as exc:

@@ -140,7 +140,10 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
             f"program after each revocation; otherwise correct that address, or the program's settings for TLS; {_LOG}"
         ),
     ),
-    Reason.REMOVED: ("its agent no longer serves this service", outside("if the program still runs, stop it")),
+    Reason.REMOVED: (
+        "its agent no longer serves this service",
+        outside("if the program still runs, stop it, or let an agent serve it again"),
+    ),
     Reason.REPLACED: (
         "a later process of this holder has replaced one that had not confirmed",
         outside("if the program of the earlier process still runs, restart it"),

@@ -164,7 +164,11 @@ class Plan(Answer, frozen=True):
         """Return the plan of a change that would be refused with this error."""
         faults = tuple(error.detail.splitlines())
         commands = error.values.get(COMMANDS, "").splitlines()
-        advice = Note(NoteCode.REFUSAL_ADVISES, "the refusal advises a command", commands=commands)
+        advice = Note(
+            NoteCode.REFUSAL_ADVISES,
+            f"the remedy for this refusal needs {', '.join(map('`{}`'.format, commands))}",
+            commands=commands,
+        )
         return cls(
             Effect.NOTHING,
             modify_index,

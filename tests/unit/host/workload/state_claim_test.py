@@ -6,46 +6,52 @@ import pytest
 
 from caserver.client import ClientSettings
 from caserver.host.workload.settings import read_settings
-from caserver.host.workload.state_claim import StateClaim
+from caserver.host.workload.state_claim import StateClaim, state_files
 
 
 @pytest.fixture
-def settings(tmp_path):
+def home(tmp_path):
+    return tmp_path / "not yet there"
+
+
+@pytest.fixture
+def settings(tmp_path, home):
     def of(*services, name="state"):
         workloads = {each: {"directory": str(tmp_path / each)} for each in services}
-        return read_settings(
-            [], client=ClientSettings(), flags={"state_file": str(tmp_path / name)}, workloads=workloads
-        )
+        return read_settings([], client=ClientSettings(), flags={"state_file": str(home / name)}, workloads=workloads)
 
     return of
 
 
 def started(*agents):
-    """Return the state files of agents that start in this order."""
+    """Return the state files of agents that start in this order. Each is a mark with settings."""
     with ExitStack() as running:
-        return [running.enter_context(closing(StateClaim())).applied(each).state_file for each in agents]
+        return [running.enter_context(closing(StateClaim(mark))).applied(each).state_file for mark, each in agents]
 
 
-def test_an_agent_of_other_services_gets_its_own_file_and_keeps_it_in_any_order(settings, tmp_path):
-    first, second, third = started(settings("web"), settings("api", "db"), settings("mail"))
-    assert (first, len({first, second, third}), second.parent) == (tmp_path / "state", 3, tmp_path)
-    second.touch()
+def test_another_agent_gets_its_own_file_and_keeps_it_in_any_order_and_with_other_services(settings, home):
+    files = started(("a", settings("web", "api")), ("b", settings("api", "db")), ("c", settings("mail")))
+    first, second, _ = files
+    assert (first, len({*files}), second.parent) == (home / "state", 3, home)
+    for file in files:
+        file.touch()
 
-    assert started(settings("db", "api"), settings("web")) == [second, first]
+    assert started(("b", settings("queue")), ("a", settings("web"))) == [second, first]
+    assert state_files(home, second) == sorted(files)
 
 
-def test_a_successor_and_an_agent_with_another_file_keep_their_settings(settings, tmp_path):
-    files = started(settings("web"), settings("web", "api"), settings("db", name="other"))
+def test_a_successor_and_an_agent_with_another_file_keep_their_settings(settings, home):
+    files = started(("a", settings("web")), ("a", settings("api")), ("b", settings("db", name="other")))
 
     assert [each.name for each in files] == ["state", "state", "other"]
-    assert started(settings("db")) == [tmp_path / "state"]
+    assert started(("b", settings("db"))) == [home / "state"]
 
 
-def test_a_reload_keeps_the_file_and_shows_the_new_services(settings, tmp_path):
-    with closing(StateClaim()) as first, closing(StateClaim()) as second:
+def test_a_reload_keeps_the_file_and_the_lock(settings, home):
+    with closing(StateClaim("a")) as first, closing(StateClaim("b")) as second:
         first.applied(settings("web"))
         own = second.applied(settings("api")).state_file
-        first.applied(settings("db"))
 
+        assert first.applied(settings("db")).state_file == home / "state"
         assert second.applied(settings("mail")).state_file == own
-        assert started(settings("db")) == [tmp_path / "state"]
+        assert started(("c", settings("db"))) != [home / "state"]

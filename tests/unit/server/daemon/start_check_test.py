@@ -44,6 +44,16 @@ async def test_a_pipe_is_not_opened_again(tmp_path):
     assert check.faults() == []
 
 
+async def test_a_directory_in_place_of_the_secret_is_no_pipe(tmp_path):
+    (tmp_path / "secret").mkdir()
+    (file := tmp_path / "agent.hcl").write_text(f'cluster_secret_file = "{tmp_path}/secret"')
+    check = check_of(file, ManualClock())
+
+    await check.check()
+
+    assert [fault.code for fault in check.faults()] == ["StartWouldFail"]
+
+
 async def test_a_disk_that_hangs_holds_up_no_caller_and_takes_one_thread():
     clock, reads, repaired = ManualClock(), [], threading.Event()
     check = StartCheck("ca1", read=lambda: (reads.append(1), repaired.wait()), clock=clock, threads=DetachedWorkers())
