@@ -34,7 +34,7 @@ from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import MANAGEMENT, free_ports, keygen, run_cli, wait_for
 from tests.testkit.processes.joining import THREE, admin, invited, servers, started
 from tests.testkit.processes.secret_change import Load, roll
-from tests.testkit.processes.workload_agent import host
+from tests.testkit.processes.workload_agent import WorkloadAgent, host
 
 
 def join(file, state, services=("web",), runtime=SYSTEM, **flags):
@@ -68,6 +68,29 @@ def files(directory):
 def single(tmp_path_factory):
     with servers(tmp_path_factory.mktemp("single"), keygen(), *free_ports(1), THREE[:1]) as cluster:
         yield started(cluster)
+
+
+def test_two_agents_with_one_state_directory_stay_two_holders_and_get_new_keys_after_a_join(single, tmp_path):
+    def agent(service, join_file):
+        (place := tmp_path / f"{join_file.stem}-{service}").mkdir()
+        flags = f"-join-file={join_file}", f"-state-dir={tmp_path}/state", "-self-reload"
+        return WorkloadAgent(place, *flags, f"-service={service}", f"-out={tmp_path}/{service}")
+
+    def keys():
+        return {(tmp_path / service / "key.pem").read_text() for service in ("web", "twin")}
+
+    def reported():
+        (found,) = (each for each in node.get("/v1/acl/hosts", token=MANAGEMENT).json() if each.get("Name") == "shared")
+        return {*found.get("Confirmed", ()), *found.get("Written", ())} == {"web", "twin"} or None
+
+    node, first = single.answering[0], invited(single, tmp_path / "first.join", "-service=twin", "-host-name=shared")
+    with agent("web", first), agent("twin", first):
+        wait_for("the reports of both", reported)
+        former = keys()
+
+    second = invited(single, tmp_path / "second.join", "-service=twin")
+    with agent("twin", second), agent("web", second):
+        wait_for("new keys", lambda: keys().isdisjoint(former) or None)
 
 
 def test_hosts_follow_a_change_of_the_secret_and_a_restore_into_a_new_cluster(tmp_path, capsys):
