@@ -254,7 +254,8 @@ def check_production(
         remedy = outside(
             f"upgrade {name}, or read its configuration" if settings else "use a token that has agent:read"
         )
-        found.append((f"unknown, because {name} does not report it: {unknown}", remedy))
+        cause = f"{name} does not report it" if settings else "the token lacks agent:read"
+        found.append((f"unknown, because {cause}: {unknown}", remedy))
     return [finding("NotForProduction", "production", problem, remedy) for problem, remedy in found] or [
         Check("production", f"ACLs deny by default; {name} has HTTPS and automatic backups")
     ]

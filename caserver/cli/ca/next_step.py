@@ -15,7 +15,7 @@ from caserver.remedies import Remedy, outside, run, runbook
 
 _TO_KNOW = {
     TOO_OLD.code: runbook("upgrading", to="upgrade the servers and check everything"),
-    NO_ACL_READ.code: outside("to check everything, use a token that also has acl:read"),
+    NO_ACL_READ.code: outside("to check everything, use a token that has acl:read and agent:read, too"),
 }
 # The events that are worth a word. An HTTPS certificate is renewed daily.
 _AUTOMATIC: dict[str, str] = {

@@ -77,7 +77,7 @@ FIT = {"NodeName": "ca2", "ACLsEnabled": True, "ACLDefaultPolicy": "deny", "HTTP
     ("own", "line"),
     [
         (FIT, "WARN  production   unknown, because ca2 does not report it: backups"),
-        (None, "WARN  production   unknown, because this server does not report it: ACLs, HTTPS, backups"),
+        (None, "WARN  production   unknown, because the token lacks agent:read: ACLs, HTTPS, backups"),
     ],
     ids=["earlier release", "no permission"],
 )
