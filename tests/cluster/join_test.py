@@ -323,7 +323,7 @@ def test_a_bad_string_ends_a_new_agent_but_not_one_that_has_joined(single, tmp_p
         follows(single, directory)
 
 
-def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(single, tmp_path):
+def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(single, tmp_path, capsys):
     ca, state, file = WebCA(tmp_path), tmp_path / "state", tmp_path / "join"
     pair, (port,) = ca.issue("server"), free_ports(1)
     own = {"cert_file": str(pair.cert), "key_file": str(pair.key)}
@@ -345,6 +345,7 @@ def test_a_host_stays_with_its_trust_domain_and_own_certificates_need_their_ca(s
 
     assert json.loads((state / "joined.json").read_text())["servers"] == [f"https://localhost:{port}"]
     assert known_cas(tmp_path) == 0
+    assert capsys.readouterr().err.count("give that CA in -ca-file") == 1
 
 
 def test_a_join_warns_of_a_ca_file_with_a_foreign_ca(single, tmp_path, caplog):

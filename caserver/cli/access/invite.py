@@ -7,6 +7,7 @@ import shlex
 import stat
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -203,8 +204,19 @@ def _completed(acl: ACL, host: HostAnswer, servers: tuple[str, ...]) -> NewSecre
     if servers:
         host["Join"] = _with_servers(host["Join"], servers)
         _warn_of_names(servers, {each.lower().rstrip(".") for each in host.get("ServerNames", ())})
-    warn(host.get("Warnings", []))
+    warn([*host.get("Warnings", []), *_about_own_certificate(host.get("Join", ""))])
     return _new_invitation(host)
+
+
+def _about_own_certificate(join: str) -> list[str]:
+    from caserver.common.join_string import parse_invitation  # noqa: PLC0415 - loads slowly
+
+    with suppress(ValueError):  # there is none, or a later release has written it
+        if not parse_invitation(join).fingerprints:
+            return [
+                "the servers have your own HTTPS certificate; unless the host trusts its CA, give that CA in -ca-file"
+            ]
+    return []
 
 
 def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:

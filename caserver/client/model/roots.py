@@ -117,7 +117,10 @@ class KnownCA(Struct, frozen=True):
 def ca_of(answer: RootsAnswer, ours: KnownCA | None, wanted: str) -> KnownCA:
     """Return ``ours``, or a new CA to which the client may move; otherwise ClientError. ``wanted`` is the user's trust domain."""
     if wanted and answer.trust_domain != wanted:
-        raise ClientError(f'the server has the trust domain {answer.trust_domain}, but trust_domain is "{wanted}"')
+        raise ClientError(
+            f'the server has the trust domain {answer.trust_domain}, but trust_domain is "{wanted}"; '
+            "correct that setting on this host, or the address of the servers"
+        )
     if ours is not None and ours.is_same_ca(answer):
         return ours
     if ours is None or ours.origin == answer.origin == DEV or (wanted and wanted != ours.trust_domain):

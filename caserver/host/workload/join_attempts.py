@@ -11,6 +11,7 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.client.client import Answer, ClientError, UnexpectedResponse
+from caserver.client.failures import ConnectionCode
 from caserver.client.runtime import Runtime
 from caserver.client.servers import is_outage
 from caserver.common.environment import Workers
@@ -35,7 +36,11 @@ async def first_join(settings: Settings, runtime: Runtime, workers: Workers) -> 
         except ClientError as exc:
             if not (_is_temporary(exc) or _has_jwts(settings)) or clock.monotonic() > end:
                 raise
-            if logged != (logged := explained(exc) if _has_jwts(settings) else str(exc)):
+            if logged != (
+                logged := explained(exc)
+                if _has_jwts(settings) or exc.code is ConnectionCode.UNTRUSTED_CERTIFICATE
+                else str(exc)
+            ):
                 _log.warning("cannot join yet", error=logged)
         await clock.sleep(_MACHINE_JOIN_PAUSE if _has_jwts(settings) else _JOIN_PAUSE)
 
