@@ -101,9 +101,7 @@ class API:
             settings = replace(settings, token=None)
         elif file := token_file(parsed, environ):
             settings = replace(settings, token=_read_token(file))
-        self.other_token = (
-            partial(_other_token, parsed, environ) if with_token else str
-        )  # the remedy for an unknown token
+        self.other_token = partial(_other_token, parsed, environ if with_token else {})
         ignored_tokens = _ignored_tokens(parsed, environ, settings.token) if with_token else ()
         for text in (*_ignored_tls(parsed, environ, settings), *ignored_tokens, *_ignored_address(parsed, environ)):
             complain(warning(text))
