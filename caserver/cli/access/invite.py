@@ -7,7 +7,6 @@ import shlex
 import stat
 import sys
 from collections.abc import Iterable
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -209,14 +208,10 @@ def _completed(acl: ACL, host: HostAnswer, servers: tuple[str, ...]) -> NewSecre
 
 
 def _about_own_certificate(join: str) -> list[str]:
-    from caserver.common.join_string import parse_invitation  # noqa: PLC0415 - loads slowly
-
-    with suppress(ValueError):  # there is none, or a later release has written it
-        if not parse_invitation(join).fingerprints:
-            return [
-                "the servers have your own HTTPS certificate; unless the host trusts its CA, give that CA in -ca-file"
-            ]
-    return []
+    """Return a warning if the field for the fingerprints is empty. The parser of the string loads slowly."""
+    if join.split("/")[2:3] != [""]:
+        return []
+    return ["the servers have your own HTTPS certificate; unless the host trusts its CA, give that CA in -ca-file"]
 
 
 def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:
