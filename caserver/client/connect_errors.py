@@ -81,7 +81,7 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
     if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
         return "set the wrong clock right, here or on the server; if both are right, replace its certificate"
     if "mismatch" in getattr(exc, "verify_message", ""):
-        return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names. If that name is not yours, unset CASERVER_TLS_SERVER_NAME and CONSUL_TLS_SERVER_NAME"
+        return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names. If that name is not yours, unset CASERVER_TLS_SERVER_NAME, also with CONSUL_ in place of CASERVER_"
     return (
         "name the CA that signed the server's certificate with -ca-file or CASERVER_CACERT; "
         f"{PRINT_CA}; "

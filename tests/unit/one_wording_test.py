@@ -21,6 +21,7 @@ WITH_LONG_SPELLINGS = {
 }
 WITH_VARIABLES_OF_CONSUL = {
     "commands.py",
+    "cli/calls/api.py",  # recognizes the address that admin.env has set
     "cli/files/init_texts.py",  # admin.env sets them
     "cli/files/folder_check.py",  # reads admin.env
     "server/replication/key_change.py",  # says what admin.env contains
