@@ -32,6 +32,7 @@ from tests.testkit.processes.mixed_cluster import (
     ROOTS,
     Traffic,
     cli,
+    in_one_wording,
     joined_agent,
     lead,
     level,
@@ -42,7 +43,6 @@ from tests.testkit.processes.mixed_cluster import (
 )
 from tests.testkit.processes.other_releases import V0_3, V0_4, installed
 from tests.testkit.rigs.nodes import operator_root
-from tests.testkit.spellings import with_short_names
 
 pytestmark = pytest.mark.story
 
@@ -94,7 +94,7 @@ def test_hosts_are_revoked_during_and_after_the_upgrade_of_the_fourth_release(
         for name, program, asked, leader in (("first", fourth, n1, n2), ("second", CURRENT, n2, n1)):
             lead(cluster, leader)
             refusal = cli(asked, "operator upgrade finish", code=1, program=program)
-            assert f"upgrade n2 ({V0_4.version}), n3 ({V0_4.version}); then {FINISH}" in with_short_names(refusal)
+            assert f"upgrade n2 ({V0_4.version}), n3 ({V0_4.version}); then {FINISH}" in in_one_wording(refusal)
             check_revocation(asked, name, steal_leaf(cluster, name, program), program)
             for command in ("status", "doctor", "hosts"):
                 cli(asked, command, program=program)
@@ -174,7 +174,7 @@ def test_a_cluster_of_the_third_release_is_upgraded_in_the_middle_of_a_revocatio
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({V0_3.version}), n3 ({V0_3.version}); then {FINISH}" in with_short_names(
+                assert f"upgrade n2 ({V0_3.version}), n3 ({V0_3.version}); then {FINISH}" in in_one_wording(
                     refused.text
                 )
                 assert len(write(asked, "/v1/connect/ca/revoke").json()["RootIDs"]) == 1

@@ -28,6 +28,7 @@ from tests.testkit.processes.mixed_cluster import (
     ROOTS,
     Traffic,
     cli,
+    in_one_wording,
     joined_agent,
     lead,
     level,
@@ -41,7 +42,6 @@ from tests.testkit.processes.mixed_cluster import (
 from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
-from tests.testkit.spellings import with_short_names
 from tests.testkit.trials.torture_load import CONNECT
 from tests.testkit.waiting import HANG_LIMIT
 
@@ -56,11 +56,11 @@ def oldest():
 def check_unfinished(new, old, oldest):
     """Only n1 runs this release: that is a hint everywhere, and no fault."""
     steps = f"upgrade n2 ({V0_1.version}), n3 ({V0_1.version}); then {FINISH}"
-    assert steps in with_short_names(cli(new, "operator upgrade finish", code=1))
-    assert steps in with_short_names(cli(new, "operator upgrade status"))
-    assert steps in with_short_names(cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
-    assert FINISH in with_short_names(cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
-    assert FINISH in with_short_names(cli(old, "operator raft remove-peer -id=n3", code=1))
+    assert steps in in_one_wording(cli(new, "operator upgrade finish", code=1))
+    assert steps in in_one_wording(cli(new, "operator upgrade status"))
+    assert steps in in_one_wording(cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
+    assert FINISH in in_one_wording(cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
+    assert FINISH in in_one_wording(cli(old, "operator raft remove-peer -id=n3", code=1))
     assert f"{release()} on n1; {V0_1.version} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
     assert [line.split()[-3:] for line in cli(new, "members").splitlines()[1:3]] == [
         [release(), "1", str(HIGHEST_LEVEL)],
@@ -132,7 +132,7 @@ def test_a_cluster_of_the_second_release_is_upgraded_with_agents_of_both_release
             for leader, asked in ((n2, n1), (n1, n2)):
                 lead(cluster, leader)
                 refused = asked.put("/v1/operator/upgrade/finish", token=MANAGEMENT)
-                assert f"upgrade n2 ({V0_2.version}), n3 ({V0_2.version}); then {FINISH}" in with_short_names(
+                assert f"upgrade n2 ({V0_2.version}), n3 ({V0_2.version}); then {FINISH}" in in_one_wording(
                     refused.text
                 )
                 traffic.flows()
@@ -284,10 +284,10 @@ def test_an_upgraded_cluster_replaces_all_its_servers_after_the_finish(tmp_path,
             if node is n1:
                 for leader in (n2, n1):
                     lead(cluster, leader)
-                    assert FINISH in with_short_names(cli(n1, add, code=1))
+                    assert FINISH in in_one_wording(cli(n1, add, code=1))
                 assert "upgrade" in cli(n2, add, code=1)
-        assert FINISH in with_short_names(cli(n3, add, code=1))
-        assert FINISH in with_short_names(cli(n3, "operator raft remove-peer -id=n1", code=1))
+        assert FINISH in in_one_wording(cli(n3, add, code=1))
+        assert FINISH in in_one_wording(cli(n3, "operator raft remove-peer -id=n1", code=1))
         write(n1, "/v1/operator/upgrade/finish")
 
         with steady_load(cluster) as load:

@@ -15,11 +15,12 @@ from tests.testkit.judges.invariants import verifies
 from tests.testkit.processes.cluster import MANAGEMENT, run_cli, wait_for
 from tests.testkit.processes.other_releases import V0_2, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
+from tests.testkit.spellings import with_short_names
 from tests.testkit.traffic.handshake import Proxy, shake
 from tests.testkit.waiting import HANG_LIMIT
 
 CURRENT: dict[str, str] = {}
-FINISH = "run: caserver upgrade finish"  # a leader of 0.5.0 or older writes the long spelling
+FINISH = "run: caserver upgrade finish"
 LEAF = "/v1/agent/connect/ca/leaf/"
 ROOTS = "/v1/connect/ca/roots"
 WRITERS = 32  # concurrent writes share a flush
@@ -187,3 +188,8 @@ def replace_root(node, services):
         return (files / "roots.pem").read_text() == root and verifies((files / "cert.pem").read_text(), {root})
 
     wait_for("the new root at all agents", lambda: all(map(has_moved, services)) or None)
+
+
+def in_one_wording(text):
+    """Return a message with its advice as in FINISH. A leader of 0.5.0 or older writes the long spelling, in backticks."""
+    return with_short_names(text).replace("run `caserver upgrade finish`", FINISH)
