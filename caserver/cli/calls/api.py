@@ -209,7 +209,7 @@ def _other_token(parsed: Parsed, environ: Mapping[str, str]) -> str:
 def _token_in(name: str, environ: Mapping[str, str]) -> str:
     with suppress(OSError, ValueError):
         if name in TOKEN_FILES and is_file(Path(environ[name])):
-            return Path(environ[name]).read_text().strip()
+            return read_text(Path(environ[name]), may_be_empty=True).strip()
     return environ[name].strip()
 
 

@@ -115,8 +115,9 @@ async def test_an_unknown_token_names_the_variable_that_hides_the_right_one(plac
     printed = await asyncio.to_thread(typed, [command], environ)
 
     assert "send the token of CONSUL_HTTP_TOKEN_FILE, unset CASERVER_HTTP_TOKEN" in " ".join(printed.text.split())
-    file.write_text(environ["CASERVER_HTTP_TOKEN"])
-    assert "unset" not in (await asyncio.to_thread(typed, [command], environ)).text
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        file.write_text(environ["CASERVER_HTTP_TOKEN"], encoding)
+        assert "unset" not in (await asyncio.to_thread(typed, [command], environ)).text
 
 
 @pytest.mark.parametrize(("is_listed", "is_flag"), [(False, False), (True, False), (False, True)])
