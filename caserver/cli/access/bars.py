@@ -10,7 +10,7 @@ from caserver.cli.access.texts import PLAIN, labelled
 from caserver.cli.calls import routes
 from caserver.cli.frame.failures import Action, Phrase
 from caserver.cli.frame.flags import CommandFailed, Flag, Kind, Subject, UsageError
-from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
+from caserver.cli.frame.own_flags import typable, with_own_flags
 from caserver.cli.printers.lists import DETAILED, SHORT_ID, Listing, by_name, relative, short_ids
 from caserver.cli.printers.output import warn
 from caserver.cli.printers.results import show_data
@@ -32,7 +32,7 @@ def warn_of_barred_name(acl: ACL, name: str) -> None:
             remedy = run("readmit", bar["ID"] if bars[1:] else name)
             remedy = remedy.given("if no attacker has the machine that had this name")
             problem = f"the name {name} is barred, so `caserver invite -ensure` refuses it"
-            warn([f"{problem}; {with_own_flags_in(str(remedy), remedy.commands)}"])
+            warn([f"{problem}; {typable(remedy)}"])
 
 
 def _title(bar: BarAnswer) -> str:

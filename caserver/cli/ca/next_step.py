@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from caserver.cli.ca.holders import still_awaited
 from caserver.cli.ca.verdict import Verdict
-from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
+from caserver.cli.frame.own_flags import typable, with_own_flags
 from caserver.cli.printers.output import left
 from caserver.common.former_sentences.health import expiry_kind
 from caserver.common.problems import ExpiryKind
 from caserver.health.cluster import with_its_command
 from caserver.health.facts import NO_ACL_READ, TOO_OLD, Facts
 from caserver.pki.checks import Severity
-from caserver.remedies import Remedy, outside, run, runbook
+from caserver.remedies import outside, run, runbook
 
 _TO_KNOW = {
     TOO_OLD.code: runbook("upgrading", to="upgrade the servers and check everything"),
@@ -31,20 +31,20 @@ def next_step(verdict: Verdict) -> str:
     """Return the advice for the worst that is known."""
     findings = verdict.judgement.findings
     if findings and findings[0].severity is Severity.PENDING:
-        return _typable(_WHILE_PENDING)
+        return typable(_WHILE_PENDING)
     if findings and findings[0].severity is Severity.FAILURE:
         return with_its_command(findings[0]).remedy
     if verdict.refusal:
         return verdict.refusal.remedy
     if gap := next(iter(verdict.judgement.unread.values()), None):
-        return _typable(_TO_KNOW.get(gap.code, run("doctor", to="try again and see the cause")))
+        return typable(_TO_KNOW.get(gap.code, run("doctor", to="try again and see the cause")))
     return with_its_command(findings[0]).remedy if findings else _while_healthy(verdict)
 
 
 def _while_healthy(verdict: Verdict) -> str:
     facts = verdict.facts
     if facts.holders and still_awaited(facts.holders):
-        return _typable(run("holders -wait", to="wait until all services have the new root"))
+        return typable(run("holders -wait", to="wait until all services have the new root"))
     if (verdict.status and verdict.status["Services"]) or (facts.hosts and facts.hosts["Joined"]):
         return _next_event(facts)
     if facts.hosts:
@@ -65,7 +65,3 @@ def _next_event(facts: Facts) -> str:
 
 def _continued(text: str) -> str:
     return text[:1].lower() + text[1:]
-
-
-def _typable(remedy: Remedy) -> str:
-    return with_own_flags_in(str(remedy), remedy.commands)

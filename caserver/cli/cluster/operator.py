@@ -12,7 +12,7 @@ from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Subject, UsageError
-from caserver.cli.frame.own_flags import with_own_flags, with_own_flags_in
+from caserver.cli.frame.own_flags import typable, with_own_flags
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.lists import Listing, by_name, show_list
 from caserver.cli.printers.output import complain, escaped, format_flag, show, table, warn, warn_of_even_servers
@@ -100,7 +100,7 @@ def _listing(servers: list[ListedServer], *, has_reports: bool) -> Listing:
     unlisted = [each for each in servers if has_reports and each["Health"] == "unknown" and not each["Voter"]]
     for each in unlisted:  # only listed servers have a report, and only those concern doctor
         add = run("cluster add", each["Node"], f"-address={each['Address']}", to="add it")
-        notes.append(f"{each['Node']} is connected, but no member; {with_own_flags_in(str(add), add.commands)}")
+        notes.append(f"{each['Node']} is connected, but no member; {typable(add)}")
     if any(each["Health"] != "ok" for each in servers if each not in unlisted):
         notes.append(f"For details and remedies, run `{with_own_flags('caserver doctor')}`.")
     empty = f"This server has not joined a cluster yet. Find out why with: {with_own_flags('caserver doctor')}"

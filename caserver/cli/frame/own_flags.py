@@ -9,6 +9,7 @@ from contextvars import ContextVar
 
 from caserver import errors
 from caserver.common.text.quoting import printable, without_password
+from caserver.remedies import Remedy
 
 Given = Mapping[str, str | list[str] | bool]  # the values of flags, by name
 
@@ -40,6 +41,11 @@ def with_own_flags_in(remedy: str, commands: Iterable[str]) -> str:
         if remedy.endswith(command):
             remedy = remedy.removesuffix(command) + with_own_flags(command)
     return remedy
+
+
+def typable(remedy: Remedy) -> str:
+    """Return the sentence of a remedy, with these flags in its commands."""
+    return with_own_flags_in(str(remedy), remedy.commands)
 
 
 def complete_advice(document: object) -> None:
