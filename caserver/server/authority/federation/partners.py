@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import partial
 
 import structlog
@@ -25,7 +25,7 @@ from caserver.server.authority.federation.refresh import expires_at
 from caserver.server.authority.writes import Attempt, WriteHandlers
 from caserver.server.operations.federation import ChangePartner, Federate, PartnerChanged
 from caserver.server.replication.log import Log
-from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.expiry import services_with_leaves
 from caserver.server.state.machine.federation_apply import is_same_source, partner_named, partners_of
 from caserver.server.state.stored.commands import AddPartner, PartnerCommand, RemovePartner, SetPartnerServices
 from caserver.server.state.stored.federation import PARTNERS_MAX, SERVICES_MAX, Bundle, Partner, Remote
@@ -96,9 +96,11 @@ class Partners:
         command = RemovePartner(*head) if services is None else SetPartnerServices(*head, services)
         index = await _commit(attempt, command, "removed" if services is None else "changed")
         lost = set(present.services) - set(services or ())
-        if services is not None:  # a mistyped name has no program
-            lost &= _live_services(state, now)
-        unknown = _unknown_services(state, services or (), now)
+        unknown: Iterable[Note] = ()
+        if services is not None:
+            live = services_with_leaves(state.ledger, now)
+            lost &= live  # a mistyped name has no program
+            unknown = _unknown_services(services, live)
         return PartnerChanged(index, (*(_removal_warnings(domain, sorted(lost)) if lost else ()), *unknown))
 
 
@@ -181,12 +183,8 @@ def _checked(services: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(sorted(set(services)))
 
 
-def _live_services(state: CAState, now: int) -> set[str]:
-    return {name for batch in unexpired(state.ledger, now) for name in batch.services}
-
-
-def _unknown_services(state: CAState, services: tuple[str, ...], now: int) -> Iterator[Note]:
-    if services and (names := sorted(set(services) - _live_services(state, now))):
+def _unknown_services(services: tuple[str, ...], live: set[str]) -> Iterator[Note]:
+    if names := sorted(set(services) - live):
         yield Note(
             NoteCode.NO_LIVE_LEAF,
             f"{first_few(names)} {'have' if names[1:] else 'has'} no live leaf; if you expected one, check the name",
@@ -260,7 +258,8 @@ def _warnings(state: CAState, partner: Partner, named: tuple[str, ...], now: int
             partner=domain,
             upstreams=upstreams,
         ).with_remedy(run("partners remove", domain).given("if so"))
-    yield from _unknown_services(state, named, now)
+    if named:
+        yield from _unknown_services(named, services_with_leaves(state.ledger, now))
     yield from filter(None, [bundle_problem(state, [partner])])
     if partner.remote is not None and partner.remote.confirmed is None:
         yield Note(

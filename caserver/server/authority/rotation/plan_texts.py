@@ -16,7 +16,7 @@ from caserver.server.authority.rotation.former_roots import distrust_steps
 from caserver.server.ca_settings.comparison import SettingChange
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.ca import Effect, RootChange
-from caserver.server.state.machine.expiry import unexpired
+from caserver.server.state.machine.expiry import services_with_leaves
 from caserver.server.state.stored.model import CARoot, CAState, Effective
 from caserver.server.state.views.hosts import late_agents_warning
 from caserver.server.state.views.lineage import Lineage, lineage
@@ -102,7 +102,7 @@ def name_warnings(state: CAState, former: Effective, wanted: Effective, now: int
         )
     if not (domain := wanted.subject_domain):
         return
-    services = {service for batch in unexpired(state.ledger, now) for service in batch.services}
+    services = services_with_leaves(state.ledger, now)
     if lacking := sorted(each for each in services if not common_name(each, domain)):
         yield Note(
             NoteCode.NO_COMMON_NAME,

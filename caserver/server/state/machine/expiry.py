@@ -33,3 +33,8 @@ def unexpired(ledger: Ledger, now: int) -> Iterator[LeafBatch]:
     """Yield the batches whose leaves have not expired, in any order."""
     for within in ledger.hours.values():
         yield from (batch for batch in within.batches.values() if batch.not_after > now)
+
+
+def services_with_leaves(ledger: Ledger, now: int) -> set[str]:
+    """Return the services that have an unexpired leaf. It reads the whole ledger."""
+    return {name for batch in unexpired(ledger, now) for name in batch.services}
