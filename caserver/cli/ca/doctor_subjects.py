@@ -114,13 +114,11 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     chain, request, error = _connect(parsed, probe, own, key)
     if error is not None and not chain:
         return [_check_failure(error, address, has_mldsa_root=has_mldsa_root)]
-    checks = diagnosis.check_certificate(
-        chain, bundle, now, server_name=parsed.text("server-name"), host=_dns_name(parsed)
-    )
-    was_asked = bool(key and (request or error))
-    if of_partner := check_partner_leaf(api, chain, bundle.trust_domain, now, parsed.text("server-name")):
-        return of_partner + [_check_acceptance_by_partner(error, address, now)] * was_asked
-    if checks[0].remedy and not parsed.text("server-name"):  # it has shown no leaf of this mesh
+    server_name, was_asked = parsed.text("server-name"), bool(key and (request or error))
+    if of_partner := check_partner_leaf(api, chain, bundle.trust_domain, now, server_name):
+        return [*of_partner, _check_acceptance_by_partner(error, address, now)] if was_asked else of_partner
+    checks = diagnosis.check_certificate(chain, bundle, now, server_name=server_name, host=_dns_name(parsed))
+    if checks[0].remedy and not server_name:  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
     acceptance = []
     if was_asked:
