@@ -18,7 +18,7 @@ from caserver.client.servers import Credentials, FixedToken, Servers, TokenFile
 from caserver.errors import InvalidConfig
 from caserver.host.workload.machines import JWTSource
 
-KEY_FILE = "host.key"  # in the state directory
+KEY_FILE, STATE_FILE = "host.key", "state"  # in the state directory
 
 
 class ClocksDiffer(ClientError):

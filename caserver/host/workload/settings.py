@@ -23,7 +23,7 @@ from caserver.common.text.setting import defaults_of
 from caserver.common.text.text_files import path_setting
 from caserver.common.text.values import Misread, is_spiffe_id
 from caserver.errors import InvalidRequest
-from caserver.host.workload.access import Access, HostKey, JoinedHost
+from caserver.host.workload.access import STATE_FILE, Access, HostKey, JoinedHost
 from caserver.host.workload.access_settings import (
     CREDENTIALS,
     absolute_path,
@@ -133,7 +133,7 @@ def read_settings(
     access = read_access(
         top, client, path_setting(variables, token_variable) if not any(map(top.has, CREDENTIALS)) else None
     )
-    own_state = access.credentials.state_dir / "state" if isinstance(access.credentials, JoinedHost) else None
+    own_state = access.credentials.state_dir / STATE_FILE if isinstance(access.credentials, JoinedHost) else None
     warnings, doubts = list[Fault](), list[Fault]()
     access = _with_jwts(top, access, warnings.append)
     departs = isinstance(access.credentials, JoinedHost) and access.credentials.departs

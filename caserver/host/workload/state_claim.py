@@ -16,13 +16,14 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.common.file_types import exists
+from caserver.host.workload.access import STATE_FILE
 from caserver.host.workload.files import opened
 from caserver.host.workload.occupancy import byte_lock, is_locked
 from caserver.host.workload.settings import Settings
 
 _BYTES = 1 << 32  # of one state file; the mark of an agent selects one
 _FIRST = 1 << 56  # the bytes below belong to ``occupancy``
-_OWN = "state-" + "[0-9a-f]" * 8  # the files of further agents in a state directory
+_OWN = f"{STATE_FILE}-" + "[0-9a-f]" * 8  # the files of further agents in a state directory
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -77,7 +78,7 @@ class StateClaim:
 
 def state_files(state_dir: Path, own: Path) -> list[Path]:
     """Return the state files of all agents of a host."""
-    return sorted({own, state_dir / "state", *state_dir.glob(_OWN)})
+    return sorted({own, state_dir / STATE_FILE, *state_dir.glob(_OWN)})
 
 
 def _first_byte(file: Path) -> int:
