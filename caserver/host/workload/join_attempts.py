@@ -36,11 +36,8 @@ async def first_join(settings: Settings, runtime: Runtime, workers: Workers) -> 
         except ClientError as exc:
             if not (_is_temporary(exc) or _has_jwts(settings)) or clock.monotonic() > end:
                 raise
-            if logged != (
-                logged := explained(exc)
-                if _has_jwts(settings) or exc.code is ConnectionCode.UNTRUSTED_CERTIFICATE
-                else str(exc)
-            ):
+            needs_remedy = _has_jwts(settings) or exc.code is ConnectionCode.UNTRUSTED_CERTIFICATE
+            if logged != (logged := explained(exc) if needs_remedy else str(exc)):
                 _log.warning("cannot join yet", error=logged)
         await clock.sleep(_MACHINE_JOIN_PAUSE if _has_jwts(settings) else _JOIN_PAUSE)
 

@@ -71,9 +71,7 @@ class Conditions:
             fetches = [self._key_sets.fetch_now()] if self._log.leadership.is_leader else []
             openings = [self._try_start()] if self._try_start else []
             await asyncio.gather(self._authority.try_signing(), *fetches, *openings)
-        elif (
-            ability := self._authority.ability
-        ).is_due or ability.is_doubted:  # the regular trial comes a second later
+        elif self._authority.ability.is_stale:  # the regular trial comes a second later
             await wait_at_most(self._clock, PEER_TIMEOUT / 2, self._authority.try_signing())
         own = self._own_settings()
         settings, shared = own.config, shared_values(own)

@@ -46,6 +46,11 @@ class Ability(Struct, frozen=True):
     is_due: bool = False  # the first trial with the present role, issuer and configuration is still to come
     is_doubted: bool = False  # a leaf has failed since the latest trial, which had worked
 
+    @property
+    def is_stale(self) -> bool:
+        """Whether a verdict should wait for a new trial."""
+        return self.is_due or self.is_doubted
+
 
 class AgingFaults:
     """The present faults of one source. The age of a code goes on when its reason changes."""
