@@ -42,6 +42,7 @@ from tests.testkit.processes.mixed_cluster import (
 from tests.testkit.processes.other_releases import V0_1, V0_2, altered, installed
 from tests.testkit.processes.workload_agent import WorkloadAgent
 from tests.testkit.programs.openbao import unique
+from tests.testkit.spellings import with_short_names
 from tests.testkit.trials.torture_load import CONNECT
 from tests.testkit.waiting import HANG_LIMIT
 
@@ -56,9 +57,9 @@ def oldest():
 def check_unfinished(new, old, oldest):
     """Only n1 runs this release: that is a hint everywhere, and no fault."""
     steps = f"upgrade n2 ({V0_1.version}), n3 ({V0_1.version}); then {FINISH}"
-    assert steps in in_one_wording(cli(new, "operator upgrade finish", code=1))
-    assert steps in in_one_wording(cli(new, "operator upgrade status"))
-    assert steps in in_one_wording(cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
+    assert steps in with_short_names(cli(new, "operator upgrade finish", code=1))
+    assert steps in with_short_names(cli(new, "operator upgrade status"))
+    assert steps in with_short_names(cli(new, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
     assert FINISH in in_one_wording(cli(old, "operator raft add-peer n4 -address=127.0.0.1:1", code=1))
     assert FINISH in in_one_wording(cli(old, "operator raft remove-peer -id=n3", code=1))
     assert f"{release()} on n1; {V0_1.version} on n2, n3; cluster level 1" in cli(new, "connect ca doctor")
