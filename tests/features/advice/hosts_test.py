@@ -131,6 +131,15 @@ async def test_an_expired_invitation_is_replaced(place):
     await Operator(place, Hand("with -ensure", lambda: f"{line} -ensure"), wrong("another name")).achieve(line)
 
 
+@pytest.mark.parametrize(("former", "new"), [(5, 5), (5, 1), (1, 5)])
+async def test_an_expired_join_token_for_several_hosts_frees_its_name(place, former, new):
+    line = "caserver invite cache -service=cache -ttl=1m -uses={}".format
+    await place.run(line(former))
+    await place.clock.advance(61)
+
+    await Operator(place, wrong("another name"), wrong("-ensure")).achieve(line(new))
+
+
 @pytest.mark.parametrize("is_needed", [True, False])
 async def test_one_host_is_away(place, is_needed):
     db = await place.fleet.checked("db-1", "db")

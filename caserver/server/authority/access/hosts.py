@@ -6,9 +6,9 @@ must be later. A key may be on several machines, so a join never changes the ser
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
-from math import inf
 
 from msgspec import UNSET
 from msgspec.structs import replace
@@ -18,7 +18,7 @@ from caserver.common.text.times import format_time
 from caserver.errors import Conflict, ErrorCode, InvalidRequest, PermissionDenied, Unavailable
 from caserver.pki.host_proof import SKEW_MAX, Untimely, checked_proof
 from caserver.pki.jws import NotVerified
-from caserver.remedies import outside, run
+from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import DENIED, Gate, TokenHasher, refused_login
 from caserver.server.acl.permissions import Caller
@@ -58,11 +58,11 @@ from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.name_bar import NameBar, SetNameBar
 from caserver.server.state.views.contacts import CONTACTS_MAX, has_joined_again, with_contact
 from caserver.server.state.views.hosts import check_name, find_host
+from caserver.server.state.views.lifecycle import EXPIRED_KEPT
 
 USES_MAX = 10_000  # of one join token
 _GROUP_EXPIRES_MAX = 90 * 86400  # seconds; of a join token for several hosts, which stays in a launch template
 _NEW_KEY = "upgrade the workload agent, or remove its key (host.key, or key_file); then join again with the same token"
-_REPLACE_EXPIRED = outside("that join token has expired, so repeat the command with -ensure, which replaces it")
 
 
 class Hosts:
@@ -92,16 +92,8 @@ class Hosts:
         _check_services(request.services)
         check_description(request.description)
         if request.name is not UNSET:
-            # A deletion would fail once the leader has removed the expired join token.
-            is_expired = any(
-                not each.uses and (each.expires_at or inf) <= now for each in state.acl.hosts_named(request.name)
-            )
-            check_name(
-                state.acl,
-                request.name,
-                request.host_id,
-                _REPLACE_EXPIRED if is_expired and request.uses in {UNSET, 1} else None,
-            )
+            owners = state.acl.hosts_named(request.name)
+            check_name(state.acl, request.name, request.host_id, _past_expired_token(owners, request, now))
         uses = 1 if request.uses is UNSET else request.uses
         if not 1 <= uses <= USES_MAX:
             raise InvalidRequest(f"Uses: {uses} is not valid; a join token admits 1 to {USES_MAX} hosts")
@@ -322,6 +314,18 @@ def _check_lifetime(lifetime: int, longest: int) -> None:
     if not EXPIRES_MIN <= lifetime <= longest:
         least, most = (format_go_duration(float(limit)) for limit in (EXPIRES_MIN, longest))
         raise InvalidRequest(f"TTL: a join token is valid for {least} to {most}")
+
+
+def _past_expired_token(owners: Sequence[Host], request: CreateJoinToken, now: int) -> Remedy | None:
+    """Return how to get a name that an expired join token has. A deletion would fail once the leader has removed it."""
+    for owner in owners:
+        if owner.expires_at is None or owner.expires_at > now:
+            continue
+        if not owner.uses and request.uses in {UNSET, 1}:
+            return outside("that join token has expired, so repeat the command with -ensure, which replaces it")
+        left = max(0, owner.expires_at + EXPIRED_KEPT - now)
+        return wait(left + 1, until="the leader has removed that expired join token").first()
+    return None
 
 
 def _check_services(services: tuple[str, ...]) -> None:

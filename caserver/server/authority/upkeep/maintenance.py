@@ -57,11 +57,11 @@ _ENDS_WITH_ROOT = 3600  # seconds; a provider may shorten an intermediate so tha
 
 _log = structlog.get_logger("caserver.authority.maintenance")
 
-_Agenda = tuple[Index, tuple[PendingCleanup, ...], str | None, str | None, tuple[str, ...]]
+_Agenda = tuple[Index, tuple[PendingCleanup, ...], str | None, str | None, tuple[str, ...], int | None]
 
 
 def agenda(state: CAState, leadership: Leadership) -> _Agenda:
-    """Select the facts that can make another step due at once."""
+    """Select the facts that can make another step due sooner."""
     change, restoring = state.change, state.restoring
     return (
         state.roots_index,
@@ -69,6 +69,7 @@ def agenda(state: CAState, leadership: Leadership) -> _Agenda:
         None if change is None else change.request_id,
         None if restoring is None else restoring.request_id,
         tuple(report.held[0] for report in leadership.keys.values()),
+        state.acl.next_expiry,
     )
 
 
