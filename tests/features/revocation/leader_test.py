@@ -284,8 +284,9 @@ async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_rev
     assert await fleet.run_for(60, step=20) is None
 
     remedy = f"caserver roots withdraw {company}"
-    assert remedy in (await fleet.status())["Fault"]
-    assert remedy in (await fleet.ask({"finish": "", "force": ""})).text
+    remedy = f"run `caserver rotate`; then run: {remedy}"
+    assert (await fleet.status())["Fault"].endswith(remedy)
+    assert (await fleet.ask({"finish": "", "force": ""})).text.endswith(remedy)
     assert fleet.state.root(company)
 
     withdraw = f"/v1/connect/ca/withdraw?root={company}"

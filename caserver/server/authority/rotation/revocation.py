@@ -194,7 +194,8 @@ class Revocations:
         report = (await (self._recent_assessment() if request.counts else self._awaited_assessment())).report
         fault = self._fault if _needs_no_caller(state, self._log.leadership) else ""
         going = plans.roots_to_go(self._log.state, epoch_seconds(self._clock))
-        fault = plans.obstacle(self._log.state, going) or fault
+        if conflict := plans.obstacle(self._log.state, going):
+            fault = conflict.detail
         return replace(report, details=report.details and replace(report.details, fault=fault))
 
     def _kept_assessment(self) -> Assessment | None:

@@ -177,23 +177,24 @@ def roots_to_go(state: CAState, now: int) -> list[CARoot]:
     return sorted(leaving(state, revoked_roots(state), now), key=lambda root: -root.epoch)
 
 
-def obstacle(state: CAState, going: list[CARoot]) -> str:
-    """Return why no step may be taken: it would bar a root that only an operator may give up. Empty if there is none."""
+def obstacle(state: CAState, going: list[CARoot]) -> Conflict | None:
+    """Return why no step may be taken: it would bar a root that only an operator may give up."""
     for root in (each for each in going if _must_stay(state, each)):
-        rotate = "caserver rotate, and then " if any(each.active for each in going) else ""
-        return (
+        remedy = run("roots withdraw", root.id)
+        if any(each.active for each in going):
+            remedy = run("rotate").then(remedy)
+        return Conflict(
             f"the root {root.id} has cross-signed a revoked root since the revocation began, and caserver has not generated "
-            f"it. The revocation stays unfinished until caserver removes that root. To give it up now, run: "
-            f"{rotate}caserver roots withdraw {root.id}"
-        )
-    return ""
+            f"it. The revocation stays unfinished until caserver removes that root"
+        ).with_remedy(remedy.given("to give it up now"))
+    return None
 
 
 def roots_to_remove(state: CAState, now: int) -> list[CARoot]:
     """Return ``roots_to_go`` for a step or a plan; Conflict if there is an ``obstacle``."""
     going = roots_to_go(state, now)
-    if reason := obstacle(state, going):
-        raise Conflict(reason)
+    if conflict := obstacle(state, going):
+        raise conflict
     return going
 
 
