@@ -145,6 +145,15 @@ async def test_a_refusal_names_the_setting_and_the_server(place, setting):
     )
 
 
+async def test_a_restriction_by_a_flag_needs_a_restart(place):
+    node = place.terminal
+    node.extra = ["-allow-write-http-from=10.0.0.0/8"]
+    place.restart(node)
+    hands = Hand("change it there", node.extra.clear), Hand("restart that server", partial(place.restart, node))
+
+    await Operator(place, *hands, facts=["a flag"]).achieve("caserver invite web-1 -service=web -out=web-1.join")
+
+
 @pytest.mark.parametrize("setting", RESTRICTIONS)
 async def test_signing_does_not_pass_while_a_server_refuses_it(place, setting):
     for node, look in ((place.terminal, DOCTOR), (other_follower(place), STATUS)):

@@ -79,7 +79,9 @@ class Restricted(Struct, frozen=True):
     def remedy(self, server: str) -> Remedy:
         """Return how to allow the request. It needs a signal, because the setting may refuse `caserver reload`, too."""
         change = outside(f"{self.change} {self.setting} in the settings of {server}")
-        return change.then(hang_up()).given(f"if {server} should accept this request")
+        restart = outside("change it there, and restart that server")  # a reload reads only the files
+        change = change.then(hang_up()).given(f"if {server} should accept this request")
+        return change.otherwise(restart, "if a flag or a variable has that setting")
 
     def error(self, server: str) -> PermissionDenied:
         """Return the error for the caller."""
