@@ -125,7 +125,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     ),
     Reason.NO_TOKEN: (
         "its agent runs, but has no valid token",
-        outside(f"compare the clock of its host with that of the servers, and check its login or token; {_LOG}"),
+        outside("read the log of its agent, which says why the servers refuse its token or its login, and repair that"),
     ),
     Reason.AWAY: ("it is out of contact", outside(_REACH)),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
