@@ -246,7 +246,8 @@ class Witness:
         """Whether no server has answered since a start or an abrupt change, and the agent cannot yet know that none will."""
         now = self._loop.lived
         if seen.news == len(self.abrupt):
-            is_behind = now < seen.news_at + _WRITING
+            # That answer may only have checked a server for another call, while the agent pauses between two queries.
+            is_behind = now < max([seen.news_at + _WRITING, *(at + _HEARING for at in self.abrupt[-1:])])
         else:
             is_behind = now < max([seen.started_at, *self.abrupt[-1:]]) + NOTICE
         self._world.counts["exempt: no answer since a start or an abrupt change"] += is_behind
