@@ -170,10 +170,10 @@ class Replication:
         if not self._members.is_voter(peer):
             if tells:
                 core.set_next_index(peer, reply.next_index)
-        elif reply.reset and reply.next_index <= core.match_index(peer):
-            self._refused["late_reset"] += 1  # a voter never loses what it acknowledged
-            core.set_next_index(peer, core.match_index(peer) + 1)
         else:
+            # The reply is late, or the peer runs on an older copy of its disk. Sending the entries again is safe in both cases.
+            if reply.reset and reply.next_index <= core.match_index(peer):
+                self.lost_log(peer)
             core.deliver(peer, reply)
         self._note_progress(peer, reply)
 
@@ -198,7 +198,7 @@ class Replication:
         self._sending.pop(peer, None)
 
     def lost_log(self, peer: str) -> None:
-        """``peer`` has no log any more."""
+        """``peer`` may have lost entries that it has acknowledged."""
         self._core.forget_match(peer)
         self.next_indexes.pop(peer, None)
 

@@ -8,7 +8,7 @@ from caserver.errors import Corrupt
 from caserver.server.raft.engine import COMMAND_BYTES_MAX, QUEUE_MAX, Proposal
 from caserver.server.raft.messages import Stage
 from caserver.server.raft.ports import Committed, NotCommitted
-from tests.testkit.rigs.raftlab import TIMING, Lab, Register, corrupting
+from tests.testkit.rigs.raftlab import TIMING, Lab, Register, committed, corrupting
 
 # -- elections and new clusters
 
@@ -204,6 +204,23 @@ def test_a_long_conflicting_log_is_repaired_in_a_few_round_trips():
         lab.exchange("B", "A", rounds=1)
         questions += 1
     assert questions < 10
+
+
+@pytest.mark.parametrize("is_compacted", [False, True])
+def test_a_follower_that_returns_with_an_older_copy_of_its_disk_catches_up(is_compacted):
+    lab = Lab("ABC", snapshot_every=4 if is_compacted else 1000)
+    lab.elect("A")
+    lab.run(0.1)
+    copy = lab["C"].disk.after_power_loss()
+    committed(lab, "A", 9)
+    lab["A"].compact()
+    lab.crash("C")
+
+    lab.start("C", copy)
+    lab.run(0.5)
+
+    assert lab["A"].leads
+    assert lab["C"].machine.state == lab["A"].machine.state == tuple(f"k{number}" for number in range(9))
 
 
 def test_a_heartbeat_is_sent_exactly_when_it_is_due():
