@@ -339,7 +339,8 @@ def _send(ca: Servers, given: JoinString, source: str, state_dir: Path, roots: A
         for each in new_directories:
             each.rmdir()
     expired = f"expired at {format_time(given.expires_at)}"
-    fate = expired if theirs >= given.expires_at else "was used by another host, or deleted"
+    lost = "" if exists(key_file) else f", or this host has lost its key {key_file}"
+    fate = expired if theirs >= given.expires_at else f"was used by another host, or deleted{lost}"
     if proofs.clocks:
         raise ClocksDiffer(
             f"the join string in {source} was refused, and {proofs.clocks}",

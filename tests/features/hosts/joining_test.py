@@ -1,6 +1,7 @@
 """A host joins a real leader with a join string."""
 
 import asyncio
+import shutil
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -106,6 +107,15 @@ async def test_a_refused_string_leaves_nothing_behind(world, machine, fate):
     assert not machine.state.exists()
     with pytest.raises(ClientError, match="has not joined"):
         _ = machine.access
+
+
+async def test_a_host_that_has_lost_its_state_is_told_of_its_key(world, machine):
+    given = await invitation(world)
+    await machine.join(given)
+    shutil.rmtree(machine.state)
+
+    with pytest.raises(ClientError, match=r"this host has lost its key .*/host\.key"):
+        await machine.join(given)
 
 
 @pytest.mark.parametrize("days", [-2, 2])
