@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 from caserver.common.holder_names import UNKNOWN_HOLDERS, short_name
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding
-from caserver.health.holder_states import state_of
+from caserver.health.holder_states import HolderState, state_of
 from caserver.pki.checks import Check
 from caserver.remedies import Remedy, outside, received, run, wait
 
@@ -322,6 +322,10 @@ def check_blockers(found: Holders) -> list[Check]:
         return []
     text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
     is_one = blockers["Total"] + bool(blockers["Unknown"]) == 1
+    listed = {_title(each) for each in found["Holders"]}  # these have findings of their own
+    for each in blockers["Named"] if is_one else ():
+        if state_of(each) == HolderState.FAILING and _title(each) not in listed:
+            text += f": {each['Problem']}"
     return [finding("RevocationBlocked", "revocation", text, _first_remedy(blockers) if is_one else None)]
 
 

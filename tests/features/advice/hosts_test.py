@@ -35,6 +35,7 @@ async def test_a_host_stays_if_its_only_service_was_denied_for_a_while(place):
     await place.run("caserver services deny db")
     await place.wait(10)
     operator = Operator(place, wrong("stop (its|the) agent"), facts=["may run again"])
+    assert "db on host db-1 (failing): its service is denied" in " ".join((await place.run(STATUS)).split())
 
     await operator.repair()
 
