@@ -12,7 +12,8 @@ from caserver.remedies import outside
 _CODES = {"datacenter": "DatacenterDiffers"}  # the other settings are only warnings
 _REMEDIES = {  # unless the value itself must be equal
     "addresses.https": outside(
-        "add each server's own address to its addresses.https, and restart the changed servers one at a time"
+        "add each server's own address to its addresses.https, in the same quotes and after a space, and restart the changed "
+        "servers one at a time"
     )
 }
 

@@ -259,13 +259,16 @@ class Fields:
         shown = name or self.spelling(key) or key
         self.faults.append(Fault(f"{self._where}.{shown}" if self._where else shown, problem, remedy, heading))
 
-    def text(self, key: str, default: str | None = None, *, one_of: Collection[str] = ()) -> str | None:
-        """Return a string; ``one_of`` lists the allowed values."""
+    def text(
+        self, key: str, default: str | None = None, *, one_of: Collection[str] = (), for_list: str = ""
+    ) -> str | None:
+        """Return a string; ``one_of`` lists the allowed values. ``for_list`` is the remedy if a list stands in its place."""
         value = self.raw(key)
         if value is None:
             return default
         if not isinstance(value, str):
-            self._wrong_type(key, "string", value, f'write it in quotes, {self.spelling(key)} = "..."')
+            remedy = for_list if isinstance(value, list) else ""
+            self._wrong_type(key, "string", value, remedy or f'write it in quotes, {self.spelling(key)} = "..."')
             return default
         if one_of and value not in one_of:
             self.fault(key, f'"{value}" is not supported', "use " + " or ".join(f'"{each}"' for each in one_of))

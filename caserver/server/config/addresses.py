@@ -25,9 +25,9 @@ def read_address(fields: Fields, key: str, default: str) -> str:
     return found[0] if found else default
 
 
-def read_hosts(fields: Fields, key: str) -> tuple[str, ...]:
+def read_hosts(fields: Fields, key: str, *, for_list: str = "") -> tuple[str, ...]:
     """Return the addresses and ``unix://`` paths under ``key``, which spaces or commas separate."""
-    text = fields.text(key)
+    text = fields.text(key, for_list=for_list)
     if not text:
         return ()
     if "{{" in text:

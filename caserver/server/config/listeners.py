@@ -100,7 +100,7 @@ def _http_addresses(
 ) -> tuple[HTTPAddress, ...]:
     """Return the addresses and sockets under ``key``, which spaces separate."""
     found: list[HTTPAddress] = []
-    given = read_hosts(fields, key)
+    given = read_hosts(fields, key, for_list="write all addresses in one pair of quotes, with spaces between them")
     for each in given:
         if each == ANY_IPV6 and ANY_IPV4 in given and not has_ipv6():
             continue

@@ -122,12 +122,17 @@ def test_a_socket_in_client_addr_serves_http(tmp_path: Path) -> None:
             'unix_sockets.user: "no-such-user" is not a user of this machine',
         ),
         ({"unix_sockets": {"group": "none-such"}}, 'unix_sockets.group: "none-such" is not a group of this machine'),
+        (
+            {"addresses": {"https": ["::1", "127.0.0.1"]}},
+            "addresses.https: expected string, got []interface {}; write all addresses in one pair of quotes, with spaces between them",
+        ),
         ({"client_addr": "unix://"}, 'client_addr: "unix://" is not the path of a socket'),
         ({"addresses": {"http": f"unix:///{'x' * 107}"}}, 'addresses.http: "unix:///xxx'),
         (
             {"addresses": {"http": "unix:///run/s", "https": "unix:///run/s"}},
             "addresses.https: unix:///run/s is already the socket of http; give each listener its own socket",
         ),
+        ({"bind_addr": ["::1"]}, "bind_addr: expected string, got []interface {}; write it in quotes"),
         ({"bind_addr": "127.0.0.1 ::1"}, 'bind_addr: "127.0.0.1 ::1" is not one address'),
         ({"bind_addr": "unix:///run/s"}, 'bind_addr: "unix:///run/s" is not one address'),
     ],
