@@ -67,7 +67,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         ),
     ),
     Obstacle.NOT_LOADED: (
-        "the program has not loaded its new files",
+        "the program at the address in check does not use the new files",
         outside(
             "read the log of its agent, and correct check if that address presents another service; otherwise read the log "
             "of the program, and correct its configuration or the command exec; or restart the program. "
