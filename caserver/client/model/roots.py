@@ -117,9 +117,12 @@ class KnownCA(Struct, frozen=True):
 def ca_of(answer: RootsAnswer, ours: KnownCA | None, wanted: str) -> KnownCA:
     """Return ``ours``, or a new CA to which the client may move; otherwise ClientError. ``wanted`` is the user's trust domain."""
     if wanted and answer.trust_domain != wanted:
+        # A setting that has worked is right. Changing it would move the host to servers that have lost their data.
+        has_worked = ours is not None and ours.trust_domain == wanted
+        remedy = "restore a backup there, or correct" if has_worked else "correct that setting on this host, or"
         raise ClientError(
             f'the server has the trust domain {answer.trust_domain}, but trust_domain is "{wanted}"; '
-            "correct that setting on this host, or the address of the servers"
+            f"{remedy} the address of the servers"
         )
     if ours is not None and ours.is_same_ca(answer):
         return ours

@@ -143,6 +143,14 @@ def test_a_named_trust_domain_admits_one_ca() -> None:
             taken(trust, answer, "new")
 
 
+@pytest.mark.parametrize(
+    ("wanted", "remedy"), [("ours", "restore a backup there"), ("mistyped", "correct that setting on this host")]
+)
+def test_a_named_trust_domain_that_has_worked_is_not_blamed(wanted, remedy) -> None:
+    with pytest.raises(ClientError, match=f'trust_domain is "{wanted}"; {remedy}'):
+        taken(taken(None, shown("A")), shown("B", domain="new"), wanted)
+
+
 def test_the_oldest_removed_root_is_forgotten() -> None:
     removed = {f"root {each}": Removed(1) for each in range(REMOVED_MAX)}
     full = KnownCA("ours", records={**removed, "last": Listed()})
