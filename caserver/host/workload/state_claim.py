@@ -7,8 +7,10 @@ revocation would not wait for them. An agent shows itself by a shared lock on th
 from __future__ import annotations
 
 import fcntl
+import glob
 import hashlib
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,7 +25,7 @@ from caserver.host.workload.settings import Settings
 
 _BYTES = 1 << 32  # of one state file; the mark of an agent selects one
 _FIRST = 1 << 56  # the bytes below belong to ``occupancy``
-_OWN = f"{STATE_FILE}-" + "[0-9a-f]" * 8  # the files of further agents in a state directory
+_SUFFIX = "-" + "[0-9a-f]" * 8  # of the file of a further agent; a glob pattern and a regular expression
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -42,7 +44,8 @@ class StateClaim:
         if (configured := settings.state_file) is None:  # it is beside the files or the socket of a service
             return settings
         with suppress(OSError):
-            self._claim(configured)
+            if not configured.is_char_device():  # /dev/null: the user wants no file
+                self._claim(configured)
         return replace(settings, state_file=self._chosen.get(configured, configured))
 
     def close(self) -> None:
@@ -78,7 +81,9 @@ class StateClaim:
 
 def state_files(state_dir: Path, own: Path) -> list[Path]:
     """Return the state files of all agents of a host."""
-    return sorted({own, state_dir / STATE_FILE, *state_dir.glob(_OWN)})
+    shared = {state_dir / STATE_FILE, own.with_name(re.sub(f"{_SUFFIX}$", "", own.name))}
+    further = (each for file in shared for each in file.parent.glob(glob.escape(file.name) + _SUFFIX))
+    return sorted({own, *shared, *further})
 
 
 def _first_byte(file: Path) -> int:

@@ -40,6 +40,21 @@ def test_another_agent_gets_its_own_file_and_keeps_it_in_any_order_and_with_othe
     assert state_files(home, second) == sorted(files)
 
 
+def test_a_join_finds_the_files_of_all_agents_beside_a_file_with_another_name(settings, home):
+    files = started(*((mark, settings("web", name="[own]")) for mark in "abc"))
+    for file in files:
+        file.touch()
+
+    assert state_files(home, files[0]) == state_files(home, files[1]) == sorted({*files, home / "state"})
+
+
+def test_agents_that_want_no_file_get_none(settings, home):
+    home.mkdir()
+    (home / "state").symlink_to("/dev/null")
+
+    assert started(("a", settings("web")), ("b", settings("api"))) == [home / "state"] * 2
+
+
 def test_a_successor_and_an_agent_with_another_file_keep_their_settings(settings, home):
     files = started(("a", settings("web")), ("a", settings("api")), ("b", settings("db", name="other")))
 
@@ -55,3 +70,5 @@ def test_a_reload_keeps_the_file_and_the_lock(settings, home):
         assert first.applied(settings("db")).state_file == home / "state"
         assert second.applied(settings("mail")).state_file == own
         assert started(("c", settings("db"))) != [home / "state"]
+        first.close()
+        assert second.applied(settings("mail")).state_file == own
