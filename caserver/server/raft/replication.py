@@ -223,10 +223,9 @@ class Replication:
         content = self._receiving.take(chunk)
         if content is None:
             self._reply(peer, self._core.last()[1] + 1)
-        elif self._compaction.writing:
-            self._reply(peer, FIRST_INDEX, reset=True)  # there is one file and one writer: send it once more
         else:
-            installed = self._compaction.install(content)
+            # There is one file and one writer. After a failure, the leader sends the snapshot again if it is still needed.
+            installed = not self._compaction.writing and self._compaction.install(content)
             self._members.refresh()
             self._reply(peer, self._core.applied_index() + 1, success=installed, reset=not installed)
 

@@ -6,6 +6,7 @@ import pytest
 
 from caserver.errors import Corrupt
 from caserver.server.internode.releases import Release
+from caserver.server.raft.messages import SnapshotChunk
 from caserver.server.raft.ports import NotCommitted, OutcomeUnknown
 from caserver.server.raft.storage.file_names import JOURNAL_FILE, SNAPSHOT_FILE
 from tests.testkit.rigs.raftlab import Lab, Node, Register, committed
@@ -211,6 +212,20 @@ def test_an_unfinished_snapshot_with_the_erased_secret_is_replaced():
     lab["A"].compact()
     assert lab["A"].engine.compaction.draft is None
     assert secrets_on_disk(lab) == {"A": False}
+
+
+def test_a_repeated_snapshot_does_not_hold_up_a_follower_that_writes_its_own():
+    lab = Lab("ABC", snapshot_every=5)
+    lab.elect("A")
+    committed(lab, "A", 9)
+    lab["A"].compact()
+    lab["C"].engine.compaction.draft.writing = True
+    content = lab["A"].engine.compaction.stored_content()
+
+    lab["C"].engine.receive("A", SnapshotChunk(lab["A"].term, content, first=True, last=True))
+    committed(lab, "A", 1, prefix="later")
+
+    assert lab["C"].machine.state[-1] == "later0"
 
 
 def test_a_new_snapshot_follows_one_that_is_written_with_the_erased_secret():

@@ -223,6 +223,30 @@ def test_a_follower_that_returns_with_an_older_copy_of_its_disk_catches_up(is_co
     assert lab["C"].machine.state == lab["A"].machine.state == tuple(f"k{number}" for number in range(9))
 
 
+def test_an_entry_that_a_follower_has_lost_no_longer_counts_for_a_commit():
+    lab = Lab("ABCDE")
+    lab.elect("A")
+    lab.run(0.1)
+    copy = lab["C"].disk.after_power_loss()
+    lab.cut("B", "D", "E")
+    lab["A"].propose("x")
+    lab.exchange("A", "C")
+    lab.crash("C")
+    lab.start("C", copy)
+    lab.clock.elapsed += 0.07  # a heartbeat, which C refuses
+    lab["A"].engine.tick()
+    lab.deliver("A", "C")
+    lab["C"].engine.tick()
+    lab.deliver("C", "A")
+    lab.cut("C")
+
+    lab.link("A", "B")
+    lab.clock.elapsed += 0.07
+    lab.exchange("A", "B")
+
+    assert (lab["B"].log(), lab["A"].outcomes) == (lab["A"].log(), [])
+
+
 def test_a_heartbeat_is_sent_exactly_when_it_is_due():
     lab = Lab("ABC")
     lab.elect("A")
