@@ -211,7 +211,8 @@ def _about_own_certificate(join: str) -> list[str]:
     """Return a warning if the field for the fingerprints is empty. The parser of the string loads slowly."""
     if join.split("/")[2:3] != [""]:
         return []
-    return ["the servers have your own HTTPS certificate; unless the host trusts its CA, give that CA in -ca-file"]
+    remedy = "unless the host trusts its CA, give that CA in -ca-file of `caserver install` or `caserver workload`"
+    return [f"the servers have your own HTTPS certificate; {remedy}"]
 
 
 def _new_invitation(host: HostAnswer) -> NewSecret[HostAnswer]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
 from http import HTTPStatus
@@ -33,11 +33,7 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
         facts.upgrade = read_upgrade(api, **query)
     facts.keyring = optional(api, routes.GET_OPERATOR_KEYRING, stale="")
     facts.services = list(_services(api))
-    with suppress(CommandFailed):  # the check names the missing permission
-        answer = api.send(None, routes.GET_AGENT_SELF)
-        facts.settings = routes.GET_AGENT_SELF.decode(answer).get("DebugConfig", {}) | {
-            "Backups": answer.headers.get("X-Caserver-Backups")
-        }
+    facts.settings = _settings(api)
     _add_hosts(api, facts)
     if restored_index:
         facts.tokens = _management_tokens(api, restored_index)
@@ -53,6 +49,16 @@ def complete(api: API, facts: Facts, *, restored_index: int, with_key_exchange: 
         )
     if with_key_exchange or has_unusual_root(facts.bundle["Roots"]):
         facts.algorithms = optional(api, routes.GET_CA_ALGORITHMS, stale="")
+
+
+def _settings(api: API) -> Mapping[str, object]:
+    """Return the settings of the server. They are empty only if the token may not read them, which the check then says."""
+    try:
+        answer = api.send(None, routes.GET_AGENT_SELF)
+        settings = routes.GET_AGENT_SELF.decode(answer).get("DebugConfig", {})
+    except CommandFailed as exc:
+        return {} if status_of(exc) == HTTPStatus.FORBIDDEN else {"Backups": None}
+    return settings | {"Backups": answer.headers.get("X-Caserver-Backups")}
 
 
 def _add_hosts(api: API, facts: Facts) -> None:

@@ -74,14 +74,15 @@ FIT = {"NodeName": "ca2", "ACLsEnabled": True, "ACLDefaultPolicy": "deny", "HTTP
 
 
 @pytest.mark.parametrize(
-    ("own", "line"),
+    ("own", "status", "line"),
     [
-        (FIT, "WARN  production   unknown, because ca2 does not report it: backups"),
-        (None, "WARN  production   unknown, because the token lacks agent:read: ACLs, HTTPS, backups"),
+        (FIT, 403, "WARN  production   unknown, because ca2 does not report it: backups"),
+        (None, 403, "WARN  production   unknown, because the token lacks agent:read: ACLs, HTTPS, backups"),
+        (None, 404, "WARN  production   unknown, because this server does not report it: ACLs, HTTPS, backups"),
     ],
-    ids=["earlier release", "no permission"],
+    ids=["earlier release", "no permission", "another failure"],
 )
-def test_unknown_is_neither_fine_nor_lacking(capsys, own, line):
+def test_unknown_is_neither_fine_nor_lacking(capsys, own, status, line):
     server_state = {"Leader": True, "SerfStatus": "alive", "Healthy": True, "Voter": True, "LastContact": "0s"}
     health = {"FailureTolerance": 1, "Servers": [{"Name": f"ca{number}", **server_state} for number in (1, 2, 3)]}
     answers = [{"Degraded": []}, health, {"Events": [], "UncheckedServers": []}]
@@ -93,7 +94,7 @@ def test_unknown_is_neither_fine_nor_lacking(capsys, own, line):
     ]
     with scripted_server() as server:
         server.answers_in_turn(NO_ROOTS, *map(json.dumps, answers))
-        server.answers("Permission denied", 403)
+        server.answers("Permission denied", status)
         main(["connect", "ca", "doctor", f"-http-addr={server.address}"], {})
 
     assert [each for each in capsys.readouterr().out.splitlines() if each[6:].startswith("production")] == [line]
