@@ -129,6 +129,7 @@ async def test_an_expired_invitation_is_replaced(place):
     await place.run(line)
     await place.clock.advance(61)
 
+    assert "-ensure" in (await place.type(line.split()[1:])).text
     await Operator(place, Hand("with -ensure", lambda: f"{line} -ensure"), wrong("another name")).achieve(line)
 
 

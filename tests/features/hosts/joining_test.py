@@ -118,6 +118,16 @@ async def test_a_host_that_has_lost_its_state_is_told_of_its_key(world, machine)
         await machine.join(given)
 
 
+async def test_a_host_that_has_its_key_is_not_told_of_a_lost_one(world, machine):
+    await machine.join(await invitation(world))
+    given = await invitation(world)
+    (unused,) = (each for each in await hosts(world) if not each["Joined"])
+    await world.fetch("DELETE", f"/v1/acl/host/{unused['ID']}", {"X-Consul-Token": MASTER})
+
+    with pytest.raises(ClientError, match=r"or deleted$"):
+        await machine.join(given)
+
+
 @pytest.mark.parametrize("days", [-2, 2])
 async def test_a_wrong_clock_is_named_and_does_not_use_up_the_string(world, machine, days):
     given = await invitation(world)

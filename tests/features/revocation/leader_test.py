@@ -293,6 +293,7 @@ async def test_a_root_of_a_company_that_cross_signs_a_revoked_root_stops_the_rev
     assert "first, run: caserver rotate" in (await put(fleet.world, withdraw)).text
     read(await put(fleet.world, "/v1/connect/ca/rotate"))
     await fleet.pass_time(1)
+    assert "caserver rotate" not in (await fleet.status())["Fault"]
     read(await put(fleet.world, withdraw))
     await fleet.finish()
     assert await fleet.run_for(120, step=5) is not None
