@@ -71,7 +71,8 @@ class PartnerOperator(Operator):
     def excuse(self, result: Result) -> str:
         world = self._world
         is_apart = world.other.has_faults or world.other.witness.partner is None
-        if is_apart and {each["Service"] for each in result["Behind"]} == {ALL_SERVICES}:
+        awaited = {each["Service"] for each in result["Behind"] if not each.get("IsSkipped")}
+        if is_apart and awaited == {ALL_SERVICES}:
             return "revoke waits for a partner that has a fault, or has removed us"
         return super().excuse(result)
 
