@@ -34,6 +34,11 @@ def read_state(path: Path) -> Identities:
         return Identities()
 
 
+def is_no_file(path: Path) -> bool:
+    """Return whether the user wants no state file, and so has named /dev/null."""
+    return path.is_char_device()
+
+
 def write_state(path: Path, identities: Identities) -> bool:
     """Save identities with their keys, unless the file has them. Return whether it was written; OSError if that fails."""
     leaves = {**identities.unused, **identities.leaves}
@@ -42,7 +47,7 @@ def write_state(path: Path, identities: Identities) -> bool:
         stored["bundles"] = bundles
     data = msgspec.json.encode(stored, enc_hook=Secret.reveal)
     with contextlib.suppress(OSError):
-        if path.is_char_device() or read_regular(path, own=True) == data:  # /dev/null: the user wants no file
+        if is_no_file(path) or read_regular(path, own=True) == data:
             return False
     with replacing(path, is_own=_is_state) as file:
         file.write(data)

@@ -70,6 +70,28 @@ def single(tmp_path_factory):
         yield started(cluster)
 
 
+def reporting(node, name):
+    """Return the services of which a host has reported."""
+    (found,) = (each for each in node.get("/v1/acl/hosts", token=MANAGEMENT).json() if each.get("Name") == name)
+    return {*found.get("Confirmed", ()), *found.get("Written", ())}
+
+
+def test_two_agents_that_want_no_state_file_stay_two_holders(single, tmp_path):
+    (none := tmp_path / "none").symlink_to("/dev/null")
+    node, file = single.answering[0], invited(single, tmp_path / "join", "-service=twin", "-host-name=stateless")
+
+    def agent(service):
+        (place := tmp_path / f"agent-{service}").mkdir()
+        flags = f"-join-file={file}", f"-state-dir={tmp_path}/state", f"-config-file={place}/workload.hcl"
+        (place / "workload.hcl").write_text(f'state_file = "{none}"')
+        return WorkloadAgent(place, *flags, "-self-reload", f"-service={service}", f"-out={tmp_path}/{service}")
+
+    with agent("web"), agent("twin"):
+        wait_for("the reports of both", lambda: reporting(node, "stateless") == {"web", "twin"} or None)
+
+    assert [*tmp_path.glob("none*")] == [none]
+
+
 def test_two_agents_with_one_state_directory_stay_two_holders_and_get_new_keys_after_a_join(single, tmp_path):
     def agent(service, join_file):
         (place := tmp_path / f"{join_file.stem}-{service}").mkdir()
@@ -79,13 +101,9 @@ def test_two_agents_with_one_state_directory_stay_two_holders_and_get_new_keys_a
     def keys():
         return {(tmp_path / service / "key.pem").read_text() for service in ("web", "twin")}
 
-    def reported():
-        (found,) = (each for each in node.get("/v1/acl/hosts", token=MANAGEMENT).json() if each.get("Name") == "shared")
-        return {*found.get("Confirmed", ()), *found.get("Written", ())} == {"web", "twin"} or None
-
     node, first = single.answering[0], invited(single, tmp_path / "first.join", "-service=twin", "-host-name=shared")
     with agent("web", first), agent("twin", first):
-        wait_for("the reports of both", reported)
+        wait_for("the reports of both", lambda: reporting(node, "shared") == {"web", "twin"} or None)
         former = keys()
 
     second = invited(single, tmp_path / "second.join", "-service=twin")

@@ -17,6 +17,7 @@ import msgspec
 
 from caserver.client.effect import Tags, path_of
 from caserver.client.leaf import Foreign, Leaf, TrustBundle
+from caserver.client.state_file import is_no_file
 from caserver.common.files import read_regular, replacing
 from caserver.common.text.fields import Secret
 from caserver.host.workload.files import opened
@@ -54,7 +55,7 @@ def last_of_each_root(identities: Iterable[Given]) -> list[Given]:
 def given_files(workload: Workload, state_file: Path | None) -> tuple[Path, ...]:
     """Return the places for the file of a service, the best one first: beside the state file, and where its key already is."""
     name = _CHECKED + hashlib.sha256(workload.service.encode()).hexdigest()[:16]  # the service's own may be too long
-    beside = state_file and state_file.with_name(state_file.name + name)
+    beside = state_file.with_name(state_file.name + name) if state_file and not is_no_file(state_file) else None
     return tuple(filter(None, (beside, workload.directory and workload.directory / f".caserver{name}")))
 
 

@@ -569,4 +569,4 @@ def _with_keystores(settings: Settings) -> set[str]:
 def _reporter_name(settings: Settings) -> str:
     """A host that has joined is a holder of its own, so it keeps its name in a new container with another host name."""
     label = "" if isinstance(settings.access.credentials, JoinedHost | HostKey) else socket.gethostname()
-    return lasting_name(f"{settings.state_path} {machine_mark()}", label)
+    return lasting_name(f"{settings.claimed or settings.state_path} {machine_mark()}", label)

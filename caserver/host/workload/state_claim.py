@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 from msgspec.structs import replace
 
+from caserver.client.state_file import is_no_file
 from caserver.common.file_types import exists
 from caserver.host.workload.access import STATE_FILE
 from caserver.host.workload.files import opened
@@ -44,9 +45,9 @@ class StateClaim:
         if (configured := settings.state_file) is None:  # it is beside the files or the socket of a service
             return settings
         with suppress(OSError):
-            if not configured.is_char_device():  # /dev/null: the user wants no file
-                self._claim(configured)
-        return replace(settings, state_file=self._chosen.get(configured, configured))
+            self._claim(configured)
+        chosen = self._chosen.get(configured, configured)
+        return replace(settings, state_file=configured if is_no_file(configured) else chosen, claimed=chosen)
 
     def close(self) -> None:
         """Release the lock."""

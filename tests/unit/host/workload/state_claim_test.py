@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from caserver.client import ClientSettings
+from caserver.host.workload.given import given_files
 from caserver.host.workload.settings import read_settings
 from caserver.host.workload.state_claim import StateClaim, state_files
 
@@ -53,6 +54,8 @@ def test_agents_that_want_no_file_get_none(settings, home):
     (home / "state").symlink_to("/dev/null")
 
     assert started(("a", settings("web")), ("b", settings("api"))) == [home / "state"] * 2
+    (workload,) = settings("web").workloads
+    assert [each.parent for each in given_files(workload, home / "state")] == [workload.directory]
 
 
 def test_a_successor_and_an_agent_with_another_file_keep_their_settings(settings, home):
