@@ -323,9 +323,9 @@ def check_blockers(found: Holders) -> list[Check]:
     text = f"revoke would not finish now, because it would wait for {_blocker_names(blockers)}"
     is_one = blockers["Total"] + bool(blockers["Unknown"]) == 1
     listed = {_title(each) for each in found["Holders"]}  # these have findings of their own
-    for each in blockers["Named"] if is_one else ():
+    for each in blockers["Named"][:_NAMED]:
         if state_of(each) == HolderState.FAILING and _title(each) not in listed:
-            text += f": {each['Problem']}"
+            text += f": {each['Problem']}" if is_one else f"; for {_title(each)}, {each['Problem']}"
     return [finding("RevocationBlocked", "revocation", text, _first_remedy(blockers) if is_one else None)]
 
 

@@ -125,7 +125,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     ),
     Reason.NO_TOKEN: (
         "its agent runs, but has no valid token",
-        outside("read the log of its agent, which says why the servers refuse its token or its login, and repair that"),
+        outside(f"give its agent a valid token, or repair its login; {_LOG}"),
     ),
     Reason.AWAY: ("it is out of contact", outside(_REACH)),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
@@ -156,7 +156,8 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         "nothing shows that its program loads new files",
         outside(
             "in its agent, set exec to the reload command of the program, or set self_reload if the program reads the files "
-            "by itself; if the agent has check, read its log, because the program may ask only for other CAs"
+            "by itself (first upgrade an agent whose -help lacks -self-reload); if the agent has check, read its log, because "
+            "the program may ask only for other CAs"
         ),
     ),
     Reason.OLDER_AGENT: (

@@ -102,7 +102,9 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
-        remedy = remedy.otherwise(dismissal, f"only if {gone} for good")
+        # A holder is named by its token, so an agent with a new token leaves its former holder behind.
+        has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
+        remedy = remedy.otherwise(dismissal, f"only if {gone} for good{' or has another token now' * has_token}")
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"
         remedy = outside(

@@ -124,6 +124,29 @@ async def test_an_anonymous_token_that_gets_leaves_is_not_fit_for_production(pla
     assert operator.typed == ["caserver tokens read 00000000-0000-0000-0000-000000000002"]
 
 
+async def test_the_former_holder_of_an_agent_with_a_new_token_is_dismissed(place):
+    former = await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
+    await place.fleet.stop(former)
+    await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
+    operator = Operator(place, wrong(STARTS_AGENT), facts=["has another token now"])
+
+    await operator.repair()
+
+    assert [line.split()[1:3] for line in operator.typed] == [["holders", "dismiss"]]
+
+
+async def test_each_denied_service_that_blocks_a_revocation_is_explained(place):
+    await place.fleet.stop(await place.fleet.checked("off-1", "off"))
+    await place.fleet.checked("db-1", "db")
+    await place.run("caserver services deny db")
+    await place.wait(10)
+
+    text = " ".join((await place.run(STATUS)).split())
+
+    assert text.count("for db on host db-1, its service is denied") == 1
+    assert "for off on host off-1," not in text.partition("Next:")[0]
+
+
 async def test_an_expired_invitation_is_replaced(place):
     line = "caserver invite cache-1 -service=cache -ttl=1m"
     await place.run(line)
