@@ -91,7 +91,7 @@ class Settings(Struct, frozen=True):
     workloads: tuple[Workload, ...]
     trust_domain: str = ""  # the only one to accept; empty: that of the first leaf
     state_file: Path | None = None
-    claimed: Path | None = None  # by ``StateClaim``; it names the agent, also if the state file is /dev/null
+    claimed: Path | None = None  # by ``StateClaim``; it names an agent whose state file is /dev/null
     warnings: tuple[str, ...] = ()
     holder: str = ""  # names the agent in plans; empty: its address does
     ephemeral: bool = False  # its services end with it

@@ -44,10 +44,11 @@ class StateClaim:
         """Return the settings with the chosen file. It blocks."""
         if (configured := settings.state_file) is None:  # it is beside the files or the socket of a service
             return settings
+        if is_no_file(configured):  # nothing could remember who came first, so each agent is named by its mark
+            return replace(settings, claimed=self._own_file(configured))
         with suppress(OSError):
             self._claim(configured)
-        chosen = self._chosen.get(configured, configured)
-        return replace(settings, state_file=configured if is_no_file(configured) else chosen, claimed=chosen)
+        return replace(settings, state_file=self._chosen.get(configured, configured))
 
     def close(self) -> None:
         """Release the lock."""
@@ -68,9 +69,12 @@ class StateClaim:
             finally:
                 fcntl.flock(directory, fcntl.LOCK_UN)
 
+    def _own_file(self, configured: Path) -> Path:
+        return configured.with_name(f"{configured.name}-{self._number:08x}")
+
     def _free_file(self, directory: int, configured: Path) -> Path:
         """A file that an agent once took stays its own, so that the order of the next starts changes no name."""
-        own, first = configured.with_name(f"{configured.name}-{self._number:08x}"), _first_byte(configured)
+        own, first = self._own_file(configured), _first_byte(configured)
         if exists(own):
             return own
         is_successor = is_locked(directory, first + self._number)  # the former process still runs, as during a restart

@@ -54,6 +54,8 @@ def test_agents_that_want_no_file_get_none(settings, home):
     (home / "state").symlink_to("/dev/null")
 
     assert started(("a", settings("web")), ("b", settings("api"))) == [home / "state"] * 2
+    names = [StateClaim(mark).applied(settings("web")).claimed for mark in "abba"]
+    assert names[0] == names[3] != names[1] == names[2]
     (workload,) = settings("web").workloads
     assert [each.parent for each in given_files(workload, home / "state")] == [workload.directory]
 
