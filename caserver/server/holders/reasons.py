@@ -156,7 +156,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         "nothing shows that its program loads new files",
         outside(
             "in its agent, set exec to the reload command of the program, or set self_reload if the program reads the files "
-            "by itself (first upgrade an agent whose -help lacks -self-reload); if the agent has check, read its log, because "
+            "by itself (an agent that does not know this setting needs an upgrade first); if the agent has check, read its log, because "
             "the program may ask only for other CAs"
         ),
     ),

@@ -104,7 +104,8 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
         # A holder is named by its token, so an agent with a new token leaves its former holder behind.
         has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
-        remedy = remedy.otherwise(dismissal, f"only if {gone} for good{' or has another token now' * has_token}")
+        moved = " or its agent is listed as current with another token" if has_token else ""
+        remedy = remedy.otherwise(dismissal, f"only if {gone} for good{moved}")
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"
         remedy = outside(

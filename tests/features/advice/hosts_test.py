@@ -128,7 +128,7 @@ async def test_the_former_holder_of_an_agent_with_a_new_token_is_dismissed(place
     former = await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
     await place.fleet.stop(former)
     await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
-    operator = Operator(place, wrong(STARTS_AGENT), facts=["has another token now"])
+    operator = Operator(place, wrong(STARTS_AGENT), facts=["current with another token"])
 
     await operator.repair()
 
