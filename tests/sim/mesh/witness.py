@@ -61,6 +61,7 @@ class Witness:
         self.withdrawn: set[Certificate] = set()
         self._recorded: set[Certificate] = set()  # withdrawn by the present cluster, above level 1
         self._withdrawn_at = 0.0
+        self._newly_withdrawn: set[Certificate] = set()  # since the last restore, and never before it
         self.renewed: set[Certificate] = set()  # leaves whose holders the present cluster has told to take new keys
         self.is_abrupt = False  # the operator does something that the manual says breaks hosts until they hear of it
         self.abrupt: list[float] = []  # times of such changes of the roots
@@ -87,6 +88,7 @@ class Witness:
         self._world.counts[f"roots changed by {type(command).__name__ if command else 'a new cluster'}"] += 1
         if is_withdrawal := isinstance(command, PruneRoots) and bool(command.request_id):
             gone, self._withdrawn_at = {*before} - {*self.roots}, self._loop.lived
+            self._newly_withdrawn |= gone - self.withdrawn
             self.withdrawn |= gone
             self._recorded |= gone if state.level > 1 else set()
         if command is None:
@@ -95,7 +97,9 @@ class Witness:
         else:
             self._check_returned(self.withdrawn & ({*self.roots} - {*before}))
         is_restore = command is None or isinstance(command, RestoreCommit)
-        self.unheard.update(self._world.hosts if is_restore else ())
+        if is_restore:
+            self.unheard.update(self._world.hosts)
+            self._newly_withdrawn.clear()
         leader = self._world.cluster.leader
         if is_abrupt := self.is_abrupt or is_restore or abs(leader.clock.error) > 30:
             self.abrupt.append(self._loop.lived)
@@ -158,6 +162,8 @@ class Witness:
                 fault = by_both(held.chain, roots, now)
                 if fault and all(self._cannot_know(each, held.chain) for each in peers):
                     world.counts["exempt: a host has never had a root that a restore has lost"] += 1
+                elif fault and all(self._must_drop(each, held.chain) for each in peers):
+                    world.counts["exempt: a new withdrawal has ended the trust in a lost root"] += 1
                 else:
                     world.check("accepted", fault and f"the hosts {[*peers]} reject {name}: {fault}")
         if self.is_calm:
@@ -241,6 +247,17 @@ class Witness:
     def _cannot_know(self, host: Host, chain: Certificates) -> bool:
         """Whether the mesh still moves away from a root that neither the servers nor the past of this disk can supply."""
         return not self.is_calm and bool(by_search(chain, (*self.roots, *self._seen[host].had), self._loop.wall))
+
+    def _must_drop(self, host: Host, chain: Certificates) -> bool:
+        """Whether the chain leads only to a root that a restore has lost, and a root of this host was withdrawn since.
+
+        That withdrawal may mean the lost root, so the host drops it at once. A host that never had the withdrawn root cannot
+        tell this from a repeated withdrawal, and keeps its leaf for the usual handover.
+        """
+        if self.is_calm or self._seen[host].had.isdisjoint(self._newly_withdrawn):
+            return False
+        lost, now = self._ever_listed - {*self.roots} - self.withdrawn, self._loop.wall
+        return bool(by_search(chain, self.roots, now)) and not by_search(chain, (*lost,), now)
 
     def _is_behind(self, seen: _Seen) -> bool:
         """Whether no server has answered since a start or an abrupt change, and the agent cannot yet know that none will."""
