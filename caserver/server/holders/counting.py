@@ -87,6 +87,7 @@ class _Count:
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
         self._roots = KnownRoots(state)
+        self._deleted = DeletedCallers(state)
         self._renamed = successors(state.acl) | rejoined
         self._processes = Processes(
             state, census.coverage, self._renamed, now, census.records_began_at, may_sign=may_sign
@@ -310,6 +311,15 @@ class _Count:
                 yield
         yield from self._read_unreported(processes)
         self._note_transients()
+        yield from self._read_starts()
+
+    def _read_starts(self) -> Iterator[None]:
+        """Note when each agent began under its present holder. A deleted one may be an attacker, and must hide nobody."""
+        for done, ((_, holder), reports) in enumerate(self._reports.items(), 1):
+            if not (holder.host_id or self._deleted.has(holder, 0)):
+                self._processes.add_starts(holder, reports)
+            if done % AT_ONCE == 0:
+                yield
 
     def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
         """Add a stand-in for each agent without a first report, if it has lost contact or another report would hide it."""
@@ -394,10 +404,9 @@ class _Count:
 
     def sort(self) -> Iterator[None]:
         """Enter each holder as moved, behind, gone or deleted."""
-        deleted = DeletedCallers(self._state)
         for done, key in enumerate(self._latest | self._recorded | self._reports | self._stranded, 1):
             for holding in self._holdings(key):
-                is_deleted = deleted.has(holding.holder, holding.leaf.index) and not self._awaits_signer(holding)
+                is_deleted = self._deleted.has(holding.holder, holding.leaf.index) and not self._awaits_signer(holding)
                 if is_deleted or (not holding.reports and lacks_service(self._state, *key)):
                     self._note_deleted(holding, self._old_leaf(holding))
                 elif (present := self._without_gone(holding)) is not None:

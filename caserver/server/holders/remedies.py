@@ -102,9 +102,9 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
-        # A holder is named by its token, so an agent with a new token leaves its former holder behind.
+        # The servers do not recognize an agent that has since joined as a host, or that has another state file.
         has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
-        moved = " or its agent is listed as current with another token" if has_token else ""
+        moved = " or its agent is listed as current under another name" if has_token else ""
         remedy = remedy.otherwise(dismissal, f"only if {gone} for good{moved}")
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"

@@ -124,11 +124,18 @@ async def test_an_anonymous_token_that_gets_leaves_is_not_fit_for_production(pla
     assert operator.typed == ["caserver tokens read 00000000-0000-0000-0000-000000000002"]
 
 
-async def test_the_former_holder_of_an_agent_with_a_new_token_is_dismissed(place):
-    former = await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
-    await place.fleet.stop(former)
+async def test_an_agent_with_a_new_token_needs_no_repair(place):
+    await place.fleet.stop(await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16))
     await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
-    operator = Operator(place, wrong(STARTS_AGENT), facts=["current with another token"])
+
+    assert "Healthy" in await place.run(STATUS)
+    assert "start the agent" not in await place.run("caserver revoke -host=web-1 -dry-run")
+
+
+async def test_the_former_holder_of_an_agent_that_has_joined_as_a_host_is_dismissed(place):
+    await place.fleet.stop(await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16))
+    await place.fleet.checked("db-1", "db")
+    operator = Operator(place, wrong(STARTS_AGENT), facts=["current under another name"])
 
     await operator.repair()
 
