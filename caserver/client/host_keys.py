@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.client.client import ClientError
 from caserver.common.environment import Entropy
+from caserver.common.file_remedies import make_directory
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.fields import Secret
 from caserver.common.text.text_files import Unreadable, read_text
@@ -123,7 +124,7 @@ def _is_host_key(path: Path, data: bytes, *, had_joined: bool) -> bool:
 
 def _write(path: Path, stored: StoredKey, *, had_joined: bool = False) -> None:
     try:
-        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(path.parent, 0o700)
         with replacing(path, is_own=partial(_is_host_key, path, had_joined=had_joined)) as file:
             file.write(stored.text.reveal().encode())
     except OSError as exc:

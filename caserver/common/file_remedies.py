@@ -1,8 +1,9 @@
-"""The remedy for a file that a server cannot write. It depends on the error: more room does not cure a missing permission."""
+"""The remedy for a file that cannot be written. It depends on the error: more room does not cure a missing permission."""
 
 from __future__ import annotations
 
 import errno
+import os
 from pathlib import Path
 
 from caserver.remedies import Remedy, outside
@@ -38,6 +39,22 @@ class UnusableFile(OSError):
 
     def __str__(self) -> str:
         return f"{self.filename}: {self.strerror}; {self.remedy}"
+
+
+def make_directory(path: Path, mode: int = 0o777) -> None:
+    """Create a directory and its parents; OSError."""
+    try:
+        path.mkdir(mode, parents=True, exist_ok=True)
+    except FileExistsError as exc:
+        refuse_broken_link(Path(exc.filename))
+        raise
+
+
+def refuse_broken_link(link: Path) -> None:
+    """Raise UnusableFile for a link to a disk that is not mounted. The system reports it as a file that is in the way."""
+    if link.is_symlink() and not os.path.lexists(target := os.path.realpath(link)):
+        remedy = outside(f"mount the disk of {target}, or create that directory if it has no disk of its own")
+        raise UnusableFile(errno.ENOENT, f"a link leads to {target}, which does not exist", link, remedy)
 
 
 def write_problem(error: OSError, path: Path | str) -> str:

@@ -15,6 +15,7 @@ from caserver.cli.files.out_files import output_file
 from caserver.cli.frame.failures import Action, ActionFailed
 from caserver.cli.frame.flags import Command, CommandFailed, Flag, Kind, Parsed, Takes
 from caserver.cli.printers.output import complain
+from caserver.common.file_remedies import make_directory
 from caserver.common.text.given_jwt import read_jwt
 from caserver.common.text.text_files import Unreadable, read_text
 
@@ -42,7 +43,7 @@ def _log_in(parsed: Parsed, environ: Mapping[str, str]) -> None:
     token = new_token(parsed, environ, api.ask(Action("log in"), routes.POST_ACL_LOGIN, body=request))
     path = Path(sink)
     try:
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_directory(path.parent)
         with output_file(path, partial(token.may_replace, path)) as file:
             file.write(token.document["SecretID"].encode())
     except OSError as exc:

@@ -28,6 +28,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
 
 from caserver.client.foreign_files import FEDERATED, NO_ROOT, foreign_files
 from caserver.client.leaf import Foreign, Leaf, TrustBundle, read_leaf
+from caserver.common.file_remedies import refuse_broken_link
 from caserver.common.file_types import is_dir
 from caserver.common.files import make_room, read_regular, set_aside
 from caserver.common.text.fields import Secret
@@ -412,6 +413,7 @@ def opened(directory: Path) -> Iterator[int]:
             try:
                 inner = os.open(name, flags, dir_fd=at)
             except FileNotFoundError:
+                refuse_broken_link(_at(at).resolve() / name)
                 with contextlib.suppress(FileExistsError):  # another service has the same parent
                     os.mkdir(name, dir_fd=at)
                 inner = os.open(name, flags | os.O_NOFOLLOW, dir_fd=at)

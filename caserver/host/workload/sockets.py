@@ -17,6 +17,7 @@ import structlog
 
 from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock, Workers
+from caserver.common.file_remedies import make_directory
 from caserver.common.files import make_room, read_regular, replacing
 from caserver.common.net.unix_socket import Inode, UnixSocket
 from caserver.host.workload.attestation import ServedSocket, Source, of_everyone, of_users
@@ -125,7 +126,7 @@ class Sockets:
         path = key[0].path
         try:
             if (server := self._servers.get(key)) is None:
-                path.parent.mkdir(parents=True, exist_ok=True)
+                make_directory(path.parent)
                 self._servers[key] = await serve(self._source, self._wanted[key], self._tokens())
             else:
                 self._inodes[key] = None

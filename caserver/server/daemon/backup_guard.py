@@ -20,6 +20,7 @@ import structlog
 
 from caserver.common.awaiting import first, within
 from caserver.common.environment import Clock, Workers
+from caserver.common.file_remedies import make_directory
 from caserver.common.file_types import exists
 from caserver.common.files import replacing
 from caserver.errors import CaserverError, Corrupt, NotLeader, Unavailable
@@ -125,7 +126,7 @@ def since_beginning(data_dir: Path | None, backups: OwnBackups) -> OwnBackups:
         return {}
     note = data_dir / EARLIER_FILE
     if not marker_hint(data_dir).get("initialised"):
-        data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(data_dir, 0o700)
         with replacing(note) as file:
             file.writelines(f"{each.path.name}\n".encode() for each in backups.values())
         return {}

@@ -20,6 +20,7 @@ import structlog
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.common.file_remedies import make_directory
 from caserver.common.files import DRAFT, replacing
 from caserver.errors import InvalidArchive
 from caserver.server.keys.sealed_values import SnapshotKeys
@@ -194,7 +195,7 @@ class BackupFiles(Struct, frozen=True):
 
     def _numbered(self, suffix: str) -> list[tuple[int, Path]]:
         """Return the files, oldest first. The number decides, because the clock may have jumped."""
-        self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self.directory, 0o700)
         name = re.compile(rf"\d{{8}}T\d{{6}}Z-{re.escape(self.series)}-(\d+){re.escape(suffix)}")
         return sorted(
             (int(match[1]), path) for path in self.directory.iterdir() if (match := name.fullmatch(path.name))

@@ -83,6 +83,19 @@ async def test_backups_that_cannot_be_written(tmp_path, number):
         await obey(place, *hands)
 
 
+@pytest.mark.parametrize("below", ["", "ca"])
+async def test_backups_behind_a_link_to_a_disk_that_is_not_mounted(place, tmp_path, below):
+    share = tmp_path / "mnt" / "share"
+    (tmp_path / "link").symlink_to(share)
+    place.world.hop.servers["n2"].backup_schedule.configure(SnapshotSettings(tmp_path / "link" / below))
+    await place.start("backups", "n2")
+    await place.wait(1)
+
+    await obey(place, Hand(f"on n2, mount the disk of {share}", lambda: share.mkdir(parents=True)), wrong("move away"))
+
+    assert any((share / below).iterdir())
+
+
 @pytest.mark.quick(cases=1)
 @each_error
 async def test_an_audit_trail_that_cannot_be_written(tmp_path, number):

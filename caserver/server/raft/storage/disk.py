@@ -19,6 +19,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.common.file_remedies import make_directory
 from caserver.common.file_types import exists
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
@@ -59,7 +60,7 @@ class PosixDisk:
 
     def __init__(self, directory: Path, *, create: bool = True) -> None:
         if create:
-            _make_directory(directory)
+            _make_lasting_directory(directory)
         if stat.S_IMODE(directory.stat().st_mode) & stat.S_IWOTH:
             raise PermissionError(
                 errno.EPERM,
@@ -227,9 +228,9 @@ def replace_file(directory: Path, name: str, data: bytes) -> None:
         disk.replace(name, data)
 
 
-def _make_directory(directory: Path) -> None:
+def _make_lasting_directory(directory: Path) -> None:
     missing = [each for each in (directory, *directory.parents) if not exists(each)]
-    directory.mkdir(mode=_DIRECTORY_MODE, parents=True, exist_ok=True)
+    make_directory(directory, _DIRECTORY_MODE)
     for each in missing:
         with suppress(PermissionError):  # this user may write to the parent but not read it
             _sync_directory(each.parent)
