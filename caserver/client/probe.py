@@ -9,6 +9,7 @@ import ssl
 import struct
 from collections.abc import Callable
 from functools import partial
+from http.client import HTTPConnection, HTTPException
 
 from msgspec import Struct
 
@@ -27,6 +28,7 @@ _GREETING_WAIT = 1.0  # seconds beyond the time of the first answer; a server ma
 _HANG_UP_WAIT = 0.1  # seconds; if PostgreSQL takes longer to hang up, a later handshake notices it
 _SSL_REQUEST = struct.pack(">II", 8, 80877103)  # PostgreSQL begins TLS after this message, and its answer "S"
 _CORK = getattr(socket, "TCP_CORK", None)  # of Linux; it holds writes back for 0.2 s, and sends them together
+_HTTP = "http/1.1"
 _HUNG_UP = (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionResetError)
 
 
@@ -54,7 +56,7 @@ class Handshake(Struct, frozen=True):
 
 
 class Probe:
-    """Connects to one TLS server, or to PostgreSQL. It sends no data of an application, and trusts nothing that it sees."""
+    """Connects to one TLS server, or to PostgreSQL. Only ``http_status`` sends data. It trusts nothing that it sees."""
 
     def __init__(self, address: tuple[str, int]) -> None:
         self._address = address
@@ -93,6 +95,28 @@ class Probe:
                 return other
             self._is_direct = bool(found.chain)
         return found
+
+    def http_status(self, server_name: str, chain_pem: str, key: Secret) -> int | None:
+        """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.
+
+        The name and the identity must have passed ``shake``.
+        """
+        context = probing_context(chain_pem, key, is_any_signature=_has_mldsa(chain_pem))
+        context.set_alpn_protocols([_HTTP])
+        name = server_name.removesuffix(".")
+        with (
+            contextlib.suppress(OSError, HTTPException),
+            socket.create_connection(self._address, _TIMEOUT) as plain,
+            context.wrap_socket(plain, server_hostname=name, do_handshake_on_connect=False) as connection,
+        ):
+            _despite_stale_error(connection.do_handshake)
+            if connection.selected_alpn_protocol() == _HTTP:
+                client = HTTPConnection(name, self._address[1])
+                client.sock = connection
+                client.request("HEAD", "/", headers={"Connection": "close", "User-Agent": "caserver doctor"})
+                with client.getresponse() as response:
+                    return response.status
+        return None
 
     def _suggests_other_start(self, found: Handshake) -> bool:
         """Return whether to change between a direct handshake and the request of PostgreSQL, which would confuse others.

@@ -53,7 +53,7 @@ def test_outdated_roots_are_found_before_they_break_anything(tmp_path, capsys, p
         old, root = leaf("old"), node.get("/v1/connect/ca/roots").json()["ActiveRootID"]
         assert [each["Remedy"] for each in doctor(*old)] == [""]
         (peer,) = doctor(*old, name="peer")
-        assert peer["Result"].startswith("not checked") == (program == "nginx")  # it refuses only the request
+        assert (peer["Severity"], "HTTP status" in peer["Result"]) == ("ok", program == "nginx")
 
         node.put("/v1/connect/ca/distrust").json()
         (outdated,), (without_leaf,) = doctor(*leaf("new")), doctor()

@@ -102,7 +102,8 @@ DOCTOR = Command(
     flags=api_flags(
         Flag(
             "tls",
-            "Check the certificate and the roots of a service. With -cert and -key, also check whether it accepts yours.",
+            "Check the certificate and the roots of a service. With -cert and -key, also check whether it accepts yours. "
+            "A web server that refuses clients only after the handshake gets the request HEAD /.",
             placeholder="host:port",
             kind=Kind.ADDRESS,
         ),

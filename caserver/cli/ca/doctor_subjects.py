@@ -126,21 +126,32 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
     def accepts(other: peer_roots.Chain) -> bool:
-        again, _, refusal = _connect(
-            parsed, probe, "".join(each.public_bytes(Encoding.PEM).decode() for each in other), key
-        )
+        again, _, refusal = _connect(parsed, probe, _as_pem(other), key)
         if refusal is not None and not again:  # it has not seen our chain
             raise refusal
         return refusal is None
 
+    def http_status(other: peer_roots.Chain) -> int | None:
+        return probe.http_status(_server_name(parsed), _as_pem(other), key) if key else None
+
     try:
         found = peer_roots.check_peer_roots(
-            bundle, now, request=request, served_pem=chain, own_pem="" if error else own, accepts=accepts
+            bundle,
+            now,
+            request=request,
+            served_pem=chain,
+            own_pem="" if error else own,
+            accepts=accepts,
+            http_status=http_status,
         )
     except OSError as exc:
         found = [check_connection(exc, address)]
     doubted = {each.name for each in found}
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
+
+
+def _as_pem(chain: peer_roots.Chain) -> str:
+    return "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
 
 
 def _check_acceptance_by_partner(error: OSError | None, address: str, now: datetime) -> Check:

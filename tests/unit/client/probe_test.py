@@ -12,6 +12,7 @@ from cryptography import x509
 
 from caserver.client.probe import Probe
 from caserver.common.net.tls_errors import GreetsFirst
+from caserver.common.text.fields import Secret
 from caserver.pki.keys import pkcs8_pem
 from tests.testkit.builders.company import Company
 from tests.testkit.builders.mesh import NOW
@@ -149,3 +150,30 @@ def test_plain_text_after_a_handshake_is_not_taken_for_a_greeting(tmp_path):
         assert probe.shake("web", waits=True).chain
 
     assert len(connections) == 1
+
+
+@pytest.mark.parametrize(
+    ("protocols", "reply", "status"),
+    [(["h2", "http/1.1"], b"HTTP/1.1 400 Bad\r\n\r\n", 400), (["http/1.1"], b"other\r\n", None), ([], b"", None)],
+)
+def test_only_a_server_that_agrees_to_http_gets_a_request(tmp_path, protocols, reply, status):
+    pair = WebCA(tmp_path).issue("web", hosts=("127.0.0.1",))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    context.set_alpn_protocols(protocols)
+    context.num_tickets = 0
+    received, ended = [], threading.Event()
+
+    def answer(plain):
+        try:
+            with context.wrap_socket(plain.dup(), server_side=True) as connection:
+                received.append(connection.recv(1000))
+                connection.sendall(reply)
+        finally:
+            ended.set()
+
+    with probing(answer) as probe:
+        assert probe.http_status("web.", pair.cert.read_text(), Secret(pair.key.read_text())) == status
+        assert ended.wait(30)
+
+    assert [each.startswith(b"HEAD / HTTP/1.1\r\nHost: web:") for each in received if each] == [True] * bool(protocols)

@@ -24,7 +24,15 @@ NEW, OLD = mesh.leaf(ACTIVE, "ec-521") + "".join(LINKS), mesh.leaf(FIRST, "ec-25
 SHORT = mesh.leaf(ACTIVE, "ec-521", replace(mesh.order(), not_after=mesh.order().not_before + 900)) + "".join(LINKS)
 
 
-def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True, domain=mesh.TRUST_DOMAIN, cluster_id=""):
+def checks(
+    *trusted,
+    own="",
+    former=(FIRST, SECOND),
+    verifies=True,
+    domain=mesh.TRUST_DOMAIN,
+    cluster_id="",
+    statuses=(None, None),
+):
     """Check a server that names its roots only if we have no certificate."""
     roots = [load_certificate(each) for each in trusted]
     listed = (*(Root("former", each, None, "", active=False) for each in former), Root("a", ACTIVE, LINKS, "", True))
@@ -35,7 +43,21 @@ def checks(*trusted, own="", former=(FIRST, SECOND), verifies=True, domain=mesh.
         served_pem=SHORT,
         own_pem=own,
         accepts=lambda chain: not verifies or bool(one_path(chain, roots, ())),
+        http_status=lambda chain: statuses[not one_path(chain, roots, ())],
     )
+
+
+@pytest.mark.parametrize("statuses", [(200, 400), (403, 400), (404, 403)])
+@pytest.mark.parametrize(("trusted", "is_outdated"), [(ACTIVE, False), (SECOND, True)])
+def test_requests_show_the_roots_of_a_server_whose_handshake_accepts_everything(trusted, is_outdated, statuses):
+    roots, peer = checks(trusted, own=NEW, verifies=False, statuses=statuses)
+
+    assert (peer.severity, "has not loaded" in roots.result, bool(roots.remedy)) == ("ok", is_outdated, is_outdated)
+
+
+@pytest.mark.parametrize("statuses", [(200, 200), (400, 400), (200, 502), (None, 400), (200, None)])
+def test_only_the_refusal_of_a_forged_leaf_shows_that_a_server_verifies(statuses):
+    assert [each.severity for each in checks(ACTIVE, own=NEW, verifies=False, statuses=statuses)] == ["warning"] * 2
 
 
 @pytest.mark.parametrize("own", ["", NEW], ids=["names", "handshakes"])
