@@ -1,5 +1,7 @@
 """The faults of the trial of revocation and of the drills of theft. In the end, no honest program accepts the thief."""
 
+import json
+
 import pytest
 import pytest_asyncio
 
@@ -268,3 +270,17 @@ async def test_a_distrusted_root_is_withdrawn_without_breaking_a_call(place, sto
     await Operator(place, *hands_at(web)).repair()
 
     require_refusals(place, stolen)
+
+
+async def test_an_operator_revokes_the_token_of_the_own_shell(place, tmp_path):
+    token = json.loads(await place.run("caserver tokens create -policy-name=global-management -format=json"))
+    (tmp_path / "own.token").write_text(token["SecretID"])
+    await place.run("caserver cert job -token-file=own.token")
+    place.token = ""
+    operator = Operator(place, facts=["cannot return now"])
+
+    await operator.achieve(f"caserver revoke -token-file=own.token -accessor-id={token['AccessorID']}")
+
+    assert operator.typed[0] == "caserver tokens replace -token-file=own.token"
+    assert token["AccessorID"] not in place.fleet.state.acl.tokens
+    assert [each.id for each in place.fleet.state.revocation.stolen] == [token["AccessorID"]]

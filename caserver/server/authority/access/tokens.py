@@ -21,6 +21,7 @@ from caserver.errors import (
     NotFound,
     PermissionDenied,
 )
+from caserver.remedies import Remedy, run
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import SHA256_LEVEL, Gate, TokenHasher, recorded, unknown_token
 from caserver.server.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
@@ -335,7 +336,9 @@ class Tokens:
         )
         return SetToken(caller.request_id, self._writes.now, token, 0)
 
-    def _remove_token(self, state: CAState, caller: Caller, request: RemoveToken) -> ACLCommand | Removed:
+    def _remove_token(
+        self, state: CAState, caller: Caller, request: RemoveToken, if_own: Remedy | None = None
+    ) -> ACLCommand | Removed:
         accessor_id = request.accessor_id
         if not _UUID.fullmatch(accessor_id):
             raise InvalidRequest("Accessor ID is missing or an invalid UUID")
@@ -345,7 +348,8 @@ class Tokens:
         if token is None:
             return Removed(state.index)
         if caller.token is not None and self._hasher.hash(state, caller.token) == token.secret_hash:
-            raise InvalidRequest("Deletion of the request's authorization token is not permitted")
+            refusal = InvalidRequest("Deletion of the request's authorization token is not permitted")
+            raise refusal.with_remedy(if_own) if if_own else refusal
         secret, held = self._settings().initial_management, token.secret_hash
         if secret is not None and self._hasher.hash(state, secret) == held and may_create_initial(state, held):
             raise Conflict(
@@ -356,7 +360,7 @@ class Tokens:
 
     def require_removable(self, state: CAState, caller: Caller, accessor_id: str) -> None:
         """Raise the error with which the deletion of a token would be refused, if any."""
-        self._remove_token(state, caller, RemoveToken(accessor_id))
+        self._remove_token(state, caller, RemoveToken(accessor_id), run("tokens replace", to="get a new token").first())
 
     def _live(self, state: CAState, accessor_id: str) -> Token | None:
         token = state.acl.tokens.get(accessor_id)
