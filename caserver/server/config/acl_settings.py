@@ -60,7 +60,8 @@ def read_acl(reader: ConfigReader, given: Mapping[str, object]) -> ACLSettings:
     reader.done(fields)
     if enabled and default_policy == ALLOW:
         reader.warnings.append(
-            'acl.default_policy: "allow", so clients without a token may do everything except manage ACLs; set "deny"'
+            'acl.default_policy: "allow" lets clients without a token do everything except manage ACLs, unless the '
+            'cluster has stored "deny"; set "deny"'
         )
     return ACLSettings(
         enabled=enabled,

@@ -240,7 +240,7 @@ async def keep_stranded(attempt: Attempt, census: Census, root_ids: Sequence[str
 async def _commit(attempt: Attempt, request: RootRequest, command: commands.Command) -> int:
     match await attempt.submit(command):
         case Applied(index=index):
-            _log.warning(_DONE[type(request)], root_id=request.root_id, source=attempt.caller.source, index=index)
+            _log.info(_DONE[type(request)], root_id=request.root_id, source=attempt.caller.source, index=index)
             return index
         case Refused(reason=reason, detail=detail):
             raise Conflict(f"{reason}: {detail}; try again in a moment")

@@ -388,7 +388,8 @@ class Revocations:
             await attempt.submit(EndRevocation(epoch_seconds(self._clock)))
         else:
             self._assessor.ended = state.revocation or None
-        _log.warning("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
+        log = _log.warning if report.holders_behind else _log.info
+        log("revocation finished", roots=report.root_ids, holders_cut_off=report.holders_behind)
         return replace(report, root_ids=())
 
     def _gone(self) -> list[CARoot]:
@@ -413,7 +414,7 @@ async def _store(attempt: Attempt, command: _Decision | None) -> None:
     elif command is not None:
         if isinstance(result := await attempt.submit(command), Refused):
             raise Conflict(f"nothing was revoked: {result.reason}: {result.detail}; repeat the command")
-        _log.warning("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
+        _log.info("revocation began", stolen=str(command.stolen), source=attempt.caller.source, index=result.index)
 
 
 def _with_intent(report: RevocationReport, request: Revoke, intent: _Intent) -> RevocationReport:

@@ -69,7 +69,7 @@ def test_wrong_acl_settings_are_refused_without_showing_a_token(
     [
         (
             {"enabled": True},
-            'acl.default_policy: "allow", so clients without a token may do everything except manage ACLs',
+            'acl.default_policy: "allow" lets clients without a token do everything except manage ACLs',
         ),
         (
             {"enabled": True, "default_policy": "deny", "tokens": {"initial_management": "secret"}},
