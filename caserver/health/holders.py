@@ -112,11 +112,14 @@ def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
     if not holders:
         return []
     text = f"offline, and without the present roots: {titles(holders)}"
-    remedy = outside("start its agent, or fetch its leaf and the roots again").given("if such a program still runs")
-    remedy = remedy.otherwise(outside("this warning ends when the leaves expire"))
+    remedy = outside("start its agent, or fetch its leaf and the roots again with the same token")
+    remedy = remedy.given("if such a program still runs").otherwise(outside("this warning ends when the leaves expire"))
     # The ID of the unknown holders also stands for leaves that may belong to pods.
     if first := next((each for each in holders if "ID" in each and each["Holder"] != UNKNOWN_HOLDERS), None):
-        remedy = remedy.otherwise(run("holders dismiss", first["ID"]), f"only if {_title(first)} no longer runs")
+        remedy = remedy.otherwise(
+            run("holders dismiss", first["ID"]),
+            f"only if {_title(first)} no longer runs or is listed as current under another name",
+        )
     return [finding("HolderBehind", "holders", text, remedy)]
 
 

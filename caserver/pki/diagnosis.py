@@ -240,7 +240,8 @@ def check_certificate(
         renewal = outside(
             "get a new leaf, and let the service load it. If a workload agent manages it, read the agent's log"
         )
-        renewal = renewal.otherwise(_new_leaf(service), "otherwise")  # that leaf lacks the names of a host
+        # A leaf that is fetched by hand lacks the names of a host. With another token, it counts as a further holder.
+        renewal = renewal.otherwise(_new_leaf(service), "otherwise, with the token that has fetched this leaf")
         checks += [_check_time(leaf, now, renewal), _check_chain(leaf, given, bundle, now, renewal)]
         verified = server_name or (host if host_names(leaf) else "")
         checks += [*check_service_names([service]), *check_server_name(leaf, verified)]

@@ -69,8 +69,9 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
 
 def _state(service: ServiceStatus, problems: list[Straggler]) -> str:
     """Return the worst that is known about the holders of a service."""
-    if total := service.get("Failing"):
-        return _where(HolderState.FAILING, [holder for holder in problems if holder["IsFailing"]], total)
+    failing = [holder for holder in problems if holder["IsFailing"] or holder["Reason"] == "Denied"]
+    if total := max(service.get("Failing", 0), len(failing)):
+        return _where(HolderState.FAILING, failing, total)
     if at_risk := [holder for holder in problems if holder["IsAtRisk"]]:
         return _where(state_of(at_risk[0]), at_risk, len(at_risk))
     if total := service.get("HoldersBehind"):

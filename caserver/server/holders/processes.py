@@ -243,7 +243,9 @@ class Processes:
         Two containers can have equal names and different tokens. If they have run at the same time, both count.
         """
         since, successor = self._starts.get((report.service, holder.place, report.reporter), (0, holder))
-        ended_at = max(report.at, last_seen.called_at, last_seen.last_at - GRACE)  # its last query may end a little later
+        ended_at = max(
+            report.at, last_seen.called_at, last_seen.last_at - GRACE
+        )  # its last query may end a little later
         return successor != holder and since > ended_at and last_seen.presence is not Presence.CONNECTED
 
     def _is_replaced(self, report: Reported, reports: Sequence[Reported], failure: str) -> bool:

@@ -73,7 +73,10 @@ _JOIN = outside(
     "join the machine again, unless it is gone or was revoked: create a join string for all its services with `caserver invite`, and give "
     "that to `caserver install` on the machine"
 )
-_BY_HAND = "it was fetched by hand", outside("if a program uses that leaf, fetch it again, together with the roots")
+_BY_HAND = (
+    "it was fetched by hand",
+    outside("if a program uses that leaf, fetch it and the roots again, with the same token"),
+)
 _OF_PODS = "no server knows who has this leaf, so it may belong to a pod"
 _OF_UNKNOWN = (
     "a server has lost the record of who fetched this leaf",

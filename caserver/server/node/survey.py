@@ -71,6 +71,11 @@ class Survey(Struct, frozen=True, dict=True):
         return [each for each, risk in self.risks.items() if risk.is_reported]
 
     @cached_property
+    def denied(self) -> list[FullFinding]:
+        """The holders that still serve a denied service. They report no failure until their next order."""
+        return [each for each in self.evidence.blockers if each.reason == Reason.DENIED]
+
+    @cached_property
     def by_name(self) -> dict[tuple[str, str], FullFinding]:
         """The findings by service and holder."""
         return {(each.service, each.holder): each for each in reversed(self.evidence.findings)}
@@ -79,7 +84,7 @@ class Survey(Struct, frozen=True, dict=True):
     def by_host(self) -> dict[str, list[FullFinding]]:
         """The findings by the ID of their host."""
         found: dict[str, list[FullFinding]] = {}
-        for each in self.evidence.findings:
+        for each in (*self.evidence.findings, *self.denied):
             found.setdefault(each.host_id, []).append(each)
         return found
 

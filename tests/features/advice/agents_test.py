@@ -1,5 +1,7 @@
 """Findings about workload agents name the real fault, and only risks that exist."""
 
+import json
+
 import pytest
 
 from tests.testkit.api.acl_world import put
@@ -152,3 +154,25 @@ async def test_after_a_withdrawal_a_program_with_only_that_root_refuses_its_peer
     (line,) = await findings(place)
 
     assert f"it {'refuses' if are_known else 'may refuse'} its peers now" in line
+
+
+@pytest.mark.parametrize("is_fetched_again", [False, True])
+async def test_a_leaf_under_a_withdrawn_root_is_not_listed_as_current(place, is_fetched_again):
+    old = place.fleet.state.active_root.id
+    token = json.loads(await place.run("caserver tokens create -service-identity=job -format=json"))["SecretID"]
+    await place.run(f"caserver cert job -cert-out=job.crt -token={token}")
+    await place.run("caserver rotate -wait")
+    await place.run(f"caserver roots withdraw {old}")
+    await place.wait(60)
+    advice = " ".join((await place.type(["doctor", "-cert=job.crt"])).text.split())
+    if is_fetched_again:
+        line = advice.partition("with the token that has fetched this leaf, run: caserver cert ")[2].partition(" job")[
+            0
+        ]
+        await place.run(f"caserver cert -token={token} {line} job")
+        await place.wait(10)
+
+    (row,) = [row for row in (await place.run("caserver services")).splitlines() if row.startswith("job ")]
+
+    assert (old.startswith(row.split()[2]), "current" in row) == (not is_fetched_again, is_fetched_again)
+    assert ("job on" in (await place.type(["doctor"])).text.partition("WARN")[2]) != is_fetched_again

@@ -1,6 +1,7 @@
 """Hosts whose last service ends, and hosts that are out of contact. An agent cannot run without a service."""
 
 import json
+import re
 from functools import partial
 
 import pytest
@@ -206,3 +207,14 @@ async def test_status_counts_an_invitation_only_until_it_expires(place):
 
     assert "expired" in await place.run("caserver hosts")
     assert "invitation" not in await place.run("caserver status")
+
+
+@pytest.mark.parametrize("command", ["holders", "hosts", "services"])
+async def test_every_list_shows_a_denied_service_as_failing(place, command):
+    await place.fleet.checked("db-1", "db")
+    await place.run("caserver services deny db")
+    await place.wait(10)
+
+    rows = (await place.type([command])).text.splitlines()
+
+    assert [" db " in f" {row}" for row in rows if re.search(r"  failing", row)] == [True]

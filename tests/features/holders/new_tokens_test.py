@@ -52,7 +52,12 @@ async def test_an_agent_that_stops_after_a_new_token_is_offline_once(fleet):
 
 @pytest.mark.parametrize(
     "other",
-    [{"name": "db-2"}, {"reporter": "c" * 8 + "d" * 8}, {"service": "web", "configured": ("web",)}, {"is_transient": True}],
+    [
+        {"name": "db-2"},
+        {"reporter": "c" * 8 + "d" * 8},
+        {"service": "web", "configured": ("web",)},
+        {"is_transient": True},
+    ],
     ids=["machine", "agent", "service", "program without files"],
 )
 async def test_another_holder_does_not_end_a_stopped_agent(fleet, other):

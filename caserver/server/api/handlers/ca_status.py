@@ -254,7 +254,8 @@ class LiveLeaves(Document, frozen=True):
     unknown: Doubt
     failing: Annotated[Count, Meta(description="Holders that report a failure, of all services that the search finds.")]
     problems: Annotated[
-        tuple[Straggler, ...], Meta(description=f"The first {PAGE} of them, and the first {PAGE} that are at risk.")
+        tuple[Straggler, ...],
+        Meta(description=f"The first {PAGE} of them, of those at risk, and of those with a denied service."),
     ]
 
 
@@ -268,8 +269,8 @@ class _View(Struct, frozen=True):
     index: int  # of the status
 
 
-async def _look(node: NodeView, *, withdrawn: bool = False) -> _View:
-    """Return the present view. With one root, no service counts as behind, unless the caller asks for ``withdrawn`` ones."""
+async def _look(node: NodeView) -> _View:
+    """Return the present view."""
     while True:
         before = node.log.state
         survey = await node.surveyor.current()
@@ -277,8 +278,6 @@ async def _look(node: NodeView, *, withdrawn: bool = False) -> _View:
         state, services = await node.inventory.read()
         if (state.roots_index, state.restored_index) == (before.roots_index, before.restored_index):
             break
-    if len(state.roots) == 1 and not withdrawn:
-        survey = replace(survey, census=Census())
     census = survey.census
     unlisted = (census.behind.keys() | census.unknown.keys()) - services.by_name.keys()  # as after a restore
     others = {name: ServiceLeaves(len(old := census.old_leaves(name)), old[0]) for name in unlisted}
@@ -352,13 +351,14 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     offset, limit = call.options.number("offset", 0), min(call.options.number("limit", 0) or PAGE, PAGE_MAX)
     last = _last_expiry(node, flags.get("expires-within", ""))
     await fresh_state(node, call)
-    view = await _look(node, withdrawn=root_id == _FORMER)
+    view = await _look(node)
     state, services, survey, census = view.state, view.services, view.survey, view.survey.census
     if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
     shown = {name: _shown(name, each.newest, census, root_id) for name, each in services.items() if search in name}
     matched = sorted((name, leaf) for name, leaf in shown.items() if leaf is not None and leaf.not_after <= last)
     failing = Counter(each.service for each in survey.failing if search in each.service)
+    denied = [each for each in survey.denied if search in each.service]
     page = (
         ServiceStatus.of(name, services[name].count, leaf, survey, failing[name])
         for name, leaf in matched[offset:][:limit]
@@ -370,7 +370,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
         leaves=tuple(page),
         unknown=census.doubt(),
         failing=failing.total(),
-        problems=Straggler.all_of(survey, state.acl, survey.problems(PAGE, search)),
+        problems=Straggler.all_of(survey, state.acl, [*survey.problems(PAGE, search), *denied[:PAGE]]),
     )
     return json_reply(node, call, document)
 
