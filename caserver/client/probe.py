@@ -96,7 +96,7 @@ class Probe:
             self._is_direct = bool(found.chain)
         return found
 
-    def http_status(self, server_name: str, chain_pem: str, key: Secret) -> int | None:
+    def http_status(self, server_name: str, chain_pem: str, key: Secret | None) -> int | None:
         """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.
 
         The name and the identity must have passed ``shake``.

@@ -20,6 +20,7 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
 * ``java_paths``, ``java_names``, ``java_policies``: what only Java rejects.
   ``java_crash``: name constraints that crash it.
 * ``diagnosis``: why a certificate is rejected. ``peer_roots``: which roots a TLS server trusts.
+  ``peer_requests``: whom it admits, if it refuses clients only after the handshake.
   ``client_cas``: the CAs that it names. ``checks``: the result of such a check.
 * ``tls``: versions and ciphers of all TLS contexts. ``ca_list``: the signed list of the CAs of HTTPS.
 * ``jws``: signatures and algorithms of JWTs. ``jwt_svid``, ``jwt_key``: the validation and keys of JWT-SVIDs.

@@ -440,9 +440,15 @@ def check_connection(error: OSError, address: str) -> Check:
         problem = f"{address} ended the TLS handshake without a certificate ({reason})"
         remedy = (
             "a proxy may need the name that clients use: -server-name. If the port expects the PROXY protocol or "
-            "STARTTLS, check the files with -cert. Otherwise read the log of the service"
+            "STARTTLS, check the files with -cert. Otherwise check that the service allows TLS 1.3, or ciphers for the key "
+            "of its leaf (ECDHE-ECDSA for an EC key), and read its log"
         )
     return Check("connection", problem, remedy)
+
+
+def present_failure(checks: Sequence[Check], now: datetime) -> Check | None:
+    """Return the first check that shows why a certificate is rejected now."""
+    return next((each for each in checks if each.fails_at and each.fails_at <= now and not each.is_warning), None)
 
 
 def check_acceptance(
@@ -455,10 +461,7 @@ def check_acceptance(
     if error is None:
         return Check("peer", f"{address} accepts your certificate")
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
-    for each in own:
-        if each.fails_at is not None and each.fails_at <= now and not each.is_warning:
-            return each._replace(
-                name="peer", result=f"{problem}, and the fault is in -cert: {each.result}", fails_at=now
-            )
+    if fault := present_failure(own, now):
+        return fault._replace(name="peer", result=f"{problem}, and the fault is in -cert: {fault.result}", fails_at=now)
     remedy = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
     return Check("peer", problem, cause.remedy if cause else remedy, now)

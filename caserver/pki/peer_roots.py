@@ -3,7 +3,8 @@
 A server shows them in two ways: it may name them when it asks for a client certificate, and it accepts or rejects a chain.
 
 With a leaf of a withdrawn root, a rejection is the wanted result, although ``doctor`` then exits with 1. With any
-certificate, ``doctor`` also presents a damaged copy, to see whether the handshake verifies clients at all.
+certificate, ``doctor`` also presents two forged copies, to see whether the handshake verifies clients at all. If it does
+not, ``peer_requests`` goes on.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.checks import Check
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.diagnosis import Root, TrustBundle
+from caserver.pki.peer_requests import VERIFY_CLIENTS, Accepts, StatusOf, check_by_requests, with_unknown_issuer
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
 from caserver.pki.post_quantum.trial import offered_schemes
 
@@ -33,14 +35,6 @@ _RESTART = (
     "restart it with the present roots; if it reads them only at its start, as etcd and Mosquitto do, "
     "set exec_roots: caserver help workload"
 )
-_VERIFY = "check in its settings that it verifies its clients with the present roots, and read its log"
-_UNVERIFIED = Check(
-    "peer",
-    "not checked: the handshake accepts your certificate, but also an invalid one",
-    _VERIFY,
-    is_warning=True,
-)
-_REFUSALS = frozenset({400, 401, 403, 495})  # statuses of HTTP for an invalid certificate
 
 
 def check_peer_roots(
@@ -50,14 +44,16 @@ def check_peer_roots(
     request: bytes,
     served_pem: str,
     own_pem: str,
-    accepts: Callable[[Chain], bool],
-    http_status: Callable[[Chain], int | None] = lambda _: None,
+    accepts: Accepts,
+    http_status: StatusOf,
+    own_fault: Check | None = None,
 ) -> list[Check]:
     """Compare the roots of a server with the trust bundle.
 
     ``request`` is its TLS message CertificateRequest, and ``served_pem`` its chain. ``own_pem`` is a chain of ours that it has
     accepted. ``accepts`` presents another chain with the same key. ``request`` and ``own_pem`` may be empty.
     ``http_status`` presents a chain and sends a request, for a server whose handshake accepts every certificate.
+    ``own_fault`` is a failed check of our chain.
     """
     active = next((root for root in bundle.roots if root.active), None)
     served, own = _read(served_pem), _read(own_pem)
@@ -70,10 +66,10 @@ def check_peer_roots(
         "give -cert and -key with a leaf of the active root",
     )
     refusal = None if found else check_client_cas(bundle, request)
-    judge: Callable[[Chain], bool] | None = accepts
-    if own and accepts([with_wrong_signature(own[0])]):
-        remedy = _VERIFY
-        found["peer"], judge = _by_requests(own, http_status)
+    judge: Accepts | None = accepts
+    if own and (accepts([with_wrong_signature(own[0])]) or accepts([with_unknown_issuer(own[0])])):
+        remedy = VERIFY_CLIENTS
+        found["peer"], judge = check_by_requests(own, http_status, now, own_fault=own_fault, other_cas=refusal)
     if own and judge:
         found |= _by_handshakes(bundle, active, own, judge, now)
         refusal = None if _is_ours(own[0], bundle) else refusal
@@ -188,20 +184,6 @@ def _by_names(bundle: TrustBundle, active: Root, request: bytes, now: datetime) 
         length = next((number for number, each in enumerate(chain, 1) if each.issuer.public_bytes() in request), 0)
         found["active"] = _outdated(active, chain[_length_to(active, chain) : length], now)
     return found
-
-
-def _by_requests(
-    own: Chain, http_status: Callable[[Chain], int | None]
-) -> tuple[Check, Callable[[Chain], bool] | None]:
-    """Compare the answers to our leaf and to a forged one. If only the forged one is refused, also return a test for chains."""
-    forged = http_status([with_wrong_signature(own[0]), *own[1:]])
-    if forged is None or (status := http_status(own)) is None:
-        return _UNVERIFIED, None
-    if forged not in _REFUSALS or status == forged:
-        problem = f"the service answers your certificate with HTTP status {status}, and an invalid one with {forged}"
-        return Check("peer", problem, _VERIFY, is_warning=True), None
-    result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({forged})"
-    return Check("peer", result), lambda chain: http_status(chain) not in {None, forged}
 
 
 def _by_handshakes(

@@ -8,7 +8,6 @@ from datetime import datetime
 from functools import partial
 from ipaddress import ip_address
 
-from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.json import decode
 from msgspec.structs import replace
 
@@ -28,8 +27,10 @@ from caserver.common.text.fields import Secret
 from caserver.health.cluster import subjects_of
 from caserver.health.judgement import Judgement
 from caserver.pki import diagnosis, peer_roots
+from caserver.pki.certificates import to_pem
 from caserver.pki.checks import Check
 from caserver.pki.diagnosis import TrustBundle, check_connection, has_mldsa_key
+from caserver.pki.peer_roots import Chain
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import CLASSICAL, library_remedy
 
@@ -120,19 +121,19 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=server_name, host=_dns_name(parsed))
     if checks[0].remedy and not server_name:  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
-    acceptance = []
+    acceptance, of_own = [], []
     if was_asked:
         of_own, cause = _check_leaf(api, own, bundle, now), peer_roots.check_client_cas(bundle, request)
         acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
-    def accepts(other: peer_roots.Chain) -> bool:
+    def accepts(other: Chain) -> bool:
         again, _, refusal = _connect(parsed, probe, _as_pem(other), key)
         if refusal is not None and not again:  # it has not seen our chain
             raise refusal
         return refusal is None
 
-    def http_status(other: peer_roots.Chain) -> int | None:
-        return probe.http_status(_server_name(parsed), _as_pem(other), key) if key else None
+    def http_status(other: Chain) -> int | None:
+        return probe.http_status(_server_name(parsed), _as_pem(other), key if other else None)
 
     try:
         found = peer_roots.check_peer_roots(
@@ -143,6 +144,7 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
             own_pem="" if error else own,
             accepts=accepts,
             http_status=http_status,
+            own_fault=diagnosis.present_failure(of_own, now),
         )
     except OSError as exc:
         found = [check_connection(exc, address)]
@@ -150,8 +152,8 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
 
 
-def _as_pem(chain: peer_roots.Chain) -> str:
-    return "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+def _as_pem(chain: Chain) -> str:
+    return "".join(map(to_pem, chain))
 
 
 def _check_acceptance_by_partner(error: OSError | None, address: str, now: datetime) -> Check:

@@ -43,11 +43,11 @@ def checks(
         served_pem=SHORT,
         own_pem=own,
         accepts=lambda chain: not verifies or bool(one_path(chain, roots, ())),
-        http_status=lambda chain: statuses[not one_path(chain, roots, ())],
+        http_status=lambda chain: statuses[not (chain and one_path(chain, roots, ()))],
     )
 
 
-@pytest.mark.parametrize("statuses", [(200, 400), (403, 400), (404, 403)])
+@pytest.mark.parametrize("statuses", [(200, 400), (403, 400), (404, 403), (200, 401), (200, 495)])
 @pytest.mark.parametrize(("trusted", "is_outdated"), [(ACTIVE, False), (SECOND, True)])
 def test_requests_show_the_roots_of_a_server_whose_handshake_accepts_everything(trusted, is_outdated, statuses):
     roots, peer = checks(trusted, own=NEW, verifies=False, statuses=statuses)
@@ -161,7 +161,13 @@ def checks_of_request(request, own=""):
     bundle = TrustBundle(mesh.TRUST_DOMAIN, (Root("f", FIRST, None, "", False), Root("a", ACTIVE, LINKS, "", True)))
     trusted = loaded(FIRST, ACTIVE)
     return check_peer_roots(
-        bundle, NOW, request=request, served_pem=SHORT, own_pem=own, accepts=lambda it: bool(one_path(it, trusted, ()))
+        bundle,
+        NOW,
+        request=request,
+        served_pem=SHORT,
+        own_pem=own,
+        accepts=lambda it: bool(one_path(it, trusted, ())),
+        http_status=None,
     )
 
 

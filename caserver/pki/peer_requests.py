@@ -1,0 +1,72 @@
+"""Find out whom a TLS server admits if its handshake accepts every certificate. nginx refuses only the request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import datetime
+from http import HTTPStatus
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caserver.pki.checks import Check
+
+Chain = Sequence[x509.Certificate]  # the leaf first
+Accepts = Callable[[Chain], bool]
+StatusOf = Callable[[Chain], int | None]  # of an HTTP request with this chain, or with none; None without an answer
+
+VERIFY_CLIENTS = "check in its settings that it verifies its clients with the present roots, and read its log"
+_NAME = "peer"
+_REFUSALS = frozenset({400, 401, 403, 495})  # statuses for an invalid certificate
+
+
+def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
+    """Return a copy of a leaf that an attacker could make. With ``optional_no_ca``, nginx admits it, but not a damaged one."""
+    issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "unknown CA of caserver doctor")])
+    builder = x509.CertificateBuilder(
+        issuer, leaf.subject, leaf.public_key(), 1, leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    )
+    for each in leaf.extensions:
+        if not isinstance(each.value, x509.AuthorityKeyIdentifier):
+            builder = builder.add_extension(each.value, each.critical)
+    return builder.sign(ec.derive_private_key(1, ec.SECP256R1()), hashes.SHA256())
+
+
+def check_by_requests(
+    own: Chain, status_of: StatusOf, now: datetime, *, own_fault: Check | None, other_cas: Check | None
+) -> tuple[Check, Accepts | None]:
+    """Compare the answers to our leaf and to an attacker's. If only the attacker is refused, also return a test for chains.
+
+    A program may refuse both for a reason of its own, so that is a failure only with a known cause: ``own_fault`` in our
+    leaf, or ``other_cas`` that the server asks for.
+    """
+    foreign = status_of([with_unknown_issuer(own[0])])
+    status = None if foreign is None else status_of(own)
+    if foreign is None or status is None:
+        if own_fault:
+            return _with_cause("the handshake accepts every certificate", own_fault, now), None
+        return _warning("not checked: the handshake accepts your certificate, but also an invalid one"), None
+    if foreign < HTTPStatus.BAD_REQUEST:
+        return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
+    if status == foreign in _REFUSALS and (cause := own_fault or other_cas):
+        return _with_cause(f"the service rejects your certificate (HTTP status {status})", cause, now), None
+    if status == foreign or foreign not in _REFUSALS:
+        return _warning(
+            f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
+        ), None
+    result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
+    found = Check(_NAME, result)
+    if status not in _REFUSALS and status_of(()) == status:
+        remedy = "unless that is intended, let it require one; in nginx, set ssl_verify_client on"
+        found = _warning(f"{result}, but it also admits clients without a certificate", remedy)
+    return found, lambda chain: status_of(chain) == status
+
+
+def _warning(problem: str, remedy: str = VERIFY_CLIENTS) -> Check:
+    return Check(_NAME, problem, remedy, is_warning=True)
+
+
+def _with_cause(problem: str, cause: Check, now: datetime) -> Check:
+    where = "" if cause.is_warning else f", and the fault is in -cert: {cause.result}"
+    return cause._replace(name=_NAME, result=problem + where, fails_at=now, is_warning=False)
