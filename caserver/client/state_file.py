@@ -30,7 +30,8 @@ def read_state(path: Path) -> Identities:
     except FileNotFoundError:
         return Identities()
     except (OSError, ValueError, RecursionError) as exc:
-        _log.warning("starting without the state file %s: %s", path, exc)
+        cause = "it is a link, which is never followed; give the path of the file itself" if path.is_symlink() else exc
+        _log.warning("starting without the state file %s: %s", path, cause)
         return Identities()
 
 

@@ -103,9 +103,9 @@ def run(read: Callable[[], Settings], environ: Mapping[str, str], *, once: bool 
         machine = Machine()
         if isinstance(settings.access.credentials, JoinedHost):
             settings = asyncio.run(first_join(settings, machine.runtime, machine.workers))
-        if once:
-            return asyncio.run(Agent(read, environ, machine).run_once(settings))
         with closing(StateClaim(mark)) as claim:
+            if once:
+                return asyncio.run(Agent(read, environ, machine).run_once(claim.named(settings)))
             agent = Agent(lambda: claim.applied(read()), environ, machine)
             return asyncio.run(_run_with_signals(agent, claim.applied(settings)))
     except (ClientError, OSError) as exc:

@@ -42,13 +42,21 @@ class StateClaim:
 
     def applied(self, settings: Settings) -> Settings:
         """Return the settings with the chosen file. It blocks."""
-        if (configured := settings.state_file) is None:  # it is beside the files or the socket of a service
-            return settings
-        if is_no_file(configured):  # nothing could remember who came first, so each agent is named by its mark
-            return replace(settings, claimed=self._own_file(configured))
+        if (configured := settings.state_file) is None or is_no_file(configured):
+            return self.named(settings)  # by default, the state is beside the files or the socket of a service
         with suppress(OSError):
             self._claim(configured)
         return replace(settings, state_file=self._chosen.get(configured, configured))
+
+    def named(self, settings: Settings) -> Settings:
+        """Name an agent without a state file by its mark, because nothing could remember who came first.
+
+        A run with -once takes no file, but needs the same name as its agent.
+        """
+        configured = settings.state_file
+        return (
+            replace(settings, claimed=self._own_file(configured)) if configured and is_no_file(configured) else settings
+        )
 
     def close(self) -> None:
         """Release the lock."""

@@ -56,6 +56,7 @@ def test_agents_that_want_no_file_get_none(settings, home):
     assert started(("a", settings("web")), ("b", settings("api"))) == [home / "state"] * 2
     names = [StateClaim(mark).applied(settings("web")).claimed for mark in "abba"]
     assert names[0] == names[3] != names[1] == names[2]
+    assert StateClaim("a").named(settings("web")).claimed == names[0]  # for a run with -once
     (workload,) = settings("web").workloads
     assert [each.parent for each in given_files(workload, home / "state")] == [workload.directory]
 
