@@ -60,7 +60,9 @@ def replace_token(parsed: Parsed, environ: Mapping[str, str]) -> None:
     """
     given = _given_file(parsed, environ)
     if not given or not is_file(Path(given)):
-        raise UsageError("give the regular file with the token in -token-file or CASERVER_HTTP_TOKEN_FILE")
+        raise UsageError(
+            "save the token in a regular file, and give that file in -token-file or CASERVER_HTTP_TOKEN_FILE"
+        )
     path = Path(given).resolve()
     pending = path.with_name(f"{path.name}.next")
 

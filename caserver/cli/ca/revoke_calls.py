@@ -103,7 +103,8 @@ def with_whole_id(api: API, request: Revocation) -> Revocation:
     found = [whole for whole in names if whole.startswith(given)]
     if not found:
         raise CommandFailed(
-            f'No {kind} has an ID that begins with "{given}"; `caserver {kind}s` shows the IDs. Nothing has changed.\n'
+            f'No {kind} has an ID that begins with "{given}"; `caserver {kind}s` shows the IDs, and a deleted {kind} '
+            "needs its whole ID. Nothing has changed.\n"
             f"If an unfinished revocation has deleted the {kind}, run: {CONTINUE}"
         )
     if len(found) > 1:

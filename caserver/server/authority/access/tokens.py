@@ -21,7 +21,7 @@ from caserver.errors import (
     NotFound,
     PermissionDenied,
 )
-from caserver.remedies import Remedy, run
+from caserver.remedies import Remedy, outside, run
 from caserver.server.acl.binding_rules import SERVICE_NAME
 from caserver.server.acl.gate import SHA256_LEVEL, Gate, TokenHasher, recorded, unknown_token
 from caserver.server.acl.permissions import MANAGEMENT, MANAGEMENT_RULES, Caller
@@ -360,7 +360,9 @@ class Tokens:
 
     def require_removable(self, state: CAState, caller: Caller, accessor_id: str) -> None:
         """Raise the error with which the deletion of a token would be refused, if any."""
-        self._remove_token(state, caller, RemoveToken(accessor_id), run("tokens replace", to="get a new token").first())
+        repetition = outside(f"repeat the command with the whole ID, -accessor-id={accessor_id}")
+        remedy = run("tokens replace", to="get a new token").first().then(repetition)
+        self._remove_token(state, caller, RemoveToken(accessor_id), remedy)
 
     def _live(self, state: CAState, accessor_id: str) -> Token | None:
         token = state.acl.tokens.get(accessor_id)
