@@ -85,6 +85,7 @@ class Effect(Struct, frozen=True):
     is_pending: bool = False  # a newer identity is on its way to them
     secret: SlowestSecret | None = None
     self_reload: bool = False
+    other_cas: bool = False
     is_single_run: bool = False  # the agent ends now, as with ``-once``
 
 
@@ -123,6 +124,7 @@ def service_report(service: str, effect: Effect, expires_at: int) -> ServiceRepo
         serves_bundle=effect.serves_bundle,
         secret=effect.secret,
         self_reload=effect.self_reload,
+        other_cas=effect.other_cas,
         confirmed=strength >= Strength.DELIVERED and not effect.is_single_run,
         verified=strength is Strength.VERIFIED,
         unchecked=doubt is not Doubt.NONE,

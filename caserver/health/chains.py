@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.health.codes import finding
 from caserver.health.facts import Facts
 from caserver.health.holders import holder_counts, is_anyone_behind
 from caserver.pki.checks import Check, Severity
 from caserver.remedies import Remedy, outside, run, runbook
+
+if TYPE_CHECKING:
+    from caserver.common.answers.holders import Holders
 
 _ALL_CONFIRMED = (
     "all known holders have confirmed the new root, but deleted hosts and programs without a leaf do not report"
@@ -36,8 +41,15 @@ def check_chains(facts: Facts) -> list[Check]:
     else:
         evidence = ": ".join(filter(None, ["no holder is known to be behind", holder_counts(holders)]))
         remedy = _ending_old_roots(evidence, found.subject)
-        of_former = finding(_UNREACHED, "chains", chains.result, remedy, fails_at=chains.fails_at)
+        code, fails_at = ("ChainsDoubtful", None) if _all_reload(holders) else (_UNREACHED, chains.fails_at)
+        of_former = finding(code, "chains", chains.result, remedy, fails_at=fails_at)
     return [of_former, of_active] if of_active.remedy else [of_former]
+
+
+def _all_reload(holders: Holders) -> bool:
+    """Return whether each holder that has only written its files has a program that reads them by itself."""
+    named = holders.get("Unverified", {}).get("Named", ())
+    return not holders["Unable"] and bool(named) and all(each["Reason"] == "Delivered" for each in named)
 
 
 def _ending_old_roots(evidence: str, root_id: str) -> Remedy:

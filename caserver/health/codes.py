@@ -237,6 +237,11 @@ CODES = READY_CODES | {
         outside("remove the check, or give it a port that begins with TLS"),
         WARNING,
     ),
+    "OtherCAs": Code(
+        "A program with a `check` asks its clients only for certificates of other CAs.",
+        outside("let it verify its clients with roots.pem, and reload it"),
+        WARNING,
+    ),
     "RevocationBlocked": Code(
         "A revocation that began now would wait for holders that fail, or for agents that are offline.",
         run("holders", to="list these holders with their remedies"),

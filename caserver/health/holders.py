@@ -27,6 +27,7 @@ _UNREPORTED_NAMED = 10  # holders that cannot report
 _PARTNERS_NAMED = 10
 _NAMED = 3  # holders in a line about many
 _IN_SECONDS = 180  # longer durations are shown in minutes
+_REMEDY, _START, _REPEAT = "apply the remedy above", "start the agent", "repeat the command that fetched the leaf"
 _STEPS = {
     "rotate": "step 1 of 3, holders get new leaves",
     "shorten": "step 2 of 3, holders get shorter chains",
@@ -93,6 +94,7 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
         *_check_vanished(found),
         *_check_unseen(found, "PortClosed"),
         *_check_unseen(found, "OtherProtocol"),
+        *_check_unseen(found, "OtherCAs"),
         *_check_unserved(found),
         *_check_unsure(found),
     ]
@@ -356,17 +358,24 @@ def revocation_remedy(revocation: RevocationStatus) -> Remedy:
         return delivery.then(run("revoke -continue", *(f"-delivered={name}" for name in files)))
     if not (blockers["Total"] or blockers["Unknown"]):
         return run("revoke -continue", to="wait until the leader has finished the revocation")
+    if advised := [holder for holder in blockers["Named"] if has_own_remedy(holder)]:
+        return _first_remedy({**blockers, "Named": advised})
     if blockers["Total"] > blockers["Skippable"] or blockers["Unknown"]:
         return _first_remedy(blockers)
     skip = run("revoke -continue -skip-away")
     return outside(f"for the offline holders, {return_of(blockers)}").otherwise(skip, "only if they cannot return now")
 
 
+def has_own_remedy(holder: Straggler) -> bool:
+    """Return whether a blocker needs something else than its return, which ``return_of`` words for all of them."""
+    return not holder["IsSkippable"] or holder["Reason"] == "OtherToken"
+
+
 def return_of(blockers: Blockers) -> str:
     """Say how the offline ones among these holders come back."""
-    once = [holder.get("IsFetchedOnce") for holder in blockers["Named"] if holder["IsSkippable"]]
-    steps = [] if once and all(once) else ["start the agent"]
-    return " or ".join(steps + (["repeat the command that fetched the leaf"] if any(once) else []))
+    offline = [holder for holder in blockers["Named"] if holder["IsSkippable"]]
+    found = {_REMEDY if has_own_remedy(each) else _REPEAT if each.get("IsFetchedOnce") else _START for each in offline}
+    return " or ".join(step for step in (_REMEDY, _START, _REPEAT) if step in found) or _START
 
 
 def revocation_facts(revocation: RevocationStatus) -> Iterator[tuple[str, str]]:

@@ -12,7 +12,7 @@ import re
 from enum import StrEnum
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 PATH = "/v1/connect/ca/report"
 # Beside the roots, and in the answer to a report. It is absent while the servers take no reports. If the value beside the
@@ -99,6 +99,9 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     self_reload: Annotated[
         bool, Meta(description="The operator says that the program reads its files by itself. That is no check.")
     ] = False
+    other_cas: Annotated[
+        bool, Meta(description="The checked program asks its clients only for certificates of other CAs.")
+    ] = field(default=False, name="OtherCAs")
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

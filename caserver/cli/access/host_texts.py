@@ -105,7 +105,7 @@ class HostPrinter(AccessPrinter):
             text = f"{problem['Service']}: {problem['Reason']}: {problem['Problem']}"
             if problem["Risk"]:
                 text += f"; {problem['Risk']} (breaks by {self.time(problem['BreaksAt'] or '')})"
-            yield "Fails" if problem["IsFailing"] else "Behind", text
+            yield "Fails" if problem["IsFailing"] or not problem["IsBehind"] else "Behind", text
             yield "Remedy", problem["Remedy"]
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from caserver.cli.ca.command_lines import Retry
 from caserver.cli.ca.holder_texts import group_of, paragraphs, unknown_holders, without_reload
 from caserver.cli.printers.output import counted
-from caserver.health.holders import lasting_blockers, return_of, unserved
+from caserver.health.holders import has_own_remedy, lasting_blockers, return_of, unserved
 
 if TYPE_CHECKING:
     from caserver.common.answers.holders import Blockers, Holders
@@ -19,7 +19,7 @@ _COST = "accept the stolen leaves, and may refuse honest peers"
 def revocation_blockers(report: RevocationStatus, retry: Retry, *, force: bool) -> list[str]:
     """Return paragraphs about all that a revocation will wait for in vain. The texts must be escaped."""
     blockers = report["Blockers"]
-    advised = [holder for holder in blockers["Named"] if not (retry.may_skip and holder["IsSkippable"])]
+    advised = [holder for holder in blockers["Named"] if not retry.may_skip or has_own_remedy(holder)]
     found = paragraphs(blockers, advised=advised) + unknown_holders(blockers["Unknown"], "the old roots")
     if found and force:
         found.insert(0, f"-force cuts off these holders. Their programs then still {_COST}:")

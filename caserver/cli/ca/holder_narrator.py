@@ -23,7 +23,9 @@ if TYPE_CHECKING:
 
 
 _GOALS = {"rotate": "new leaves", "shorten": "new chains", "withdraw": "the new trust bundle"}  # by the last step
-_URGENT_REASONS = frozenset({"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "PartnerFile"})  # need an operator
+_URGENT_REASONS = frozenset(
+    {"Away", "Denied", "Silent", "Ended", "NoNewLeaf", "OtherToken", "PartnerFile"}
+)  # need an operator
 _SHOWN_EVERY = 60  # seconds between two lines of progress
 _SHORT_WAIT = 10  # seconds
 _BAR = 20  # characters

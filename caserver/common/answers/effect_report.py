@@ -37,6 +37,7 @@ class ServiceReport(TypedDict):
     OtherProtocol: NotRequired[bool | None]
     Secret: NotRequired[SlowestSecret | None]
     SelfReload: NotRequired[bool | None]
+    OtherCAs: NotRequired[bool | None]
 
 
 class SlowestSecret(TypedDict):

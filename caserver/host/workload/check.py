@@ -165,6 +165,11 @@ class Check:
         return self.proof.doubt if self.proof.doubt < Doubt.UNCHECKED else None
 
     @property
+    def asks_for_other_cas(self) -> bool:
+        """Whether the program has its files, but seems to admit only the clients of other CAs."""
+        return bool(self._other_cas) and not (self.obstacle or self._unseen)
+
+    @property
     def is_inconclusive(self) -> bool:
         """Whether the program may serve no mesh client at all, so that a successful command confirms nothing."""
         return bool(self._unseen or self._other_cas)

@@ -194,6 +194,7 @@ class Effects:
             is_pending=is_pending,
             # With only ``exec_roots``, the program reads each leaf by itself, as etcd does.
             self_reload=workload.self_reload or bool(workload.roots_command and not workload.command),
+            other_cas=workload in self._checks and self._checks[workload][0].asks_for_other_cas,
         )
 
     def _uses(

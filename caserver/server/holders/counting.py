@@ -7,7 +7,7 @@ holder. An agent that has announced reports moves only by them, so a stand-in re
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cache, cached_property
 from math import inf
 from operator import attrgetter
@@ -87,7 +87,6 @@ class _Count:
         self._active: str = state.active_root.id if state.active_root else ""
         self._listed = {root.id for root in state.roots}
         self._roots = KnownRoots(state)
-        self._deleted = DeletedCallers(state)
         self._renamed = successors(state.acl) | rejoined
         self._processes = Processes(
             state, census.coverage, self._renamed, now, census.records_began_at, may_sign=may_sign
@@ -297,6 +296,8 @@ class _Count:
         # A refusal ends sooner than the leaf that the program may still have, and must not hide its stand-in.
         lasting = (report for report in reports if report.not_after > self._now or note_of(report) != Note.NO_LEAF)
         latest_first = sorted([*lasting, *self._stand_ins(), *self._of_failures()], key=attrgetter("at"), reverse=True)
+        if with_leaves is not None:
+            with_leaves |= self._heirs(latest_first, with_leaves)
         processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
             holder = self._merged(report.holder)
@@ -311,15 +312,6 @@ class _Count:
                 yield
         yield from self._read_unreported(processes)
         self._note_transients()
-        yield from self._read_starts()
-
-    def _read_starts(self) -> Iterator[None]:
-        """Note when each agent began under its present holder. A deleted one may be an attacker, and must hide nobody."""
-        for done, ((_, holder), reports) in enumerate(self._reports.items(), 1):
-            if not (holder.host_id or self._deleted.has(holder, 0)):
-                self._processes.add_starts(holder, reports)
-            if done % AT_ONCE == 0:
-                yield
 
     def _read_unreported(self, reporters: set[tuple[str, Holder, str]]) -> Iterator[None]:
         """Add a stand-in for each agent without a first report, if it has lost contact or another report would hide it."""
@@ -350,6 +342,14 @@ class _Count:
     def _accounts_with_leaves(self) -> set[_Key]:
         """Return service and account of each holder with a leaf."""
         return {(service, holder.owner) for service, holder in (*self._latest, *self._recorded)}
+
+    def _heirs(self, reports: Sequence[Reported], with_leaves: Collection[_Key]) -> set[_Key]:
+        """Return service and account of each agent with a new token. It keeps the leaf that its former token has ordered."""
+        owners = defaultdict[tuple[str, str, str], list[_Key]](list)
+        for report in reports:
+            if (holder := self._merged(report.holder)).place and not (holder.host_id or report.is_void):
+                owners[report.service, holder.place, report.reporter].append((report.service, holder.owner))
+        return {key for keys in owners.values() if any(each in with_leaves for each in keys) for key in keys}
 
     def _stand_ins(self) -> Iterator[LostReport]:
         """Yield a report for each agent that only the ledger knows, so that a loss of the records hides no stopped agent."""
@@ -404,9 +404,10 @@ class _Count:
 
     def sort(self) -> Iterator[None]:
         """Enter each holder as moved, behind, gone or deleted."""
+        deleted = DeletedCallers(self._state)
         for done, key in enumerate(self._latest | self._recorded | self._reports | self._stranded, 1):
             for holding in self._holdings(key):
-                is_deleted = self._deleted.has(holding.holder, holding.leaf.index) and not self._awaits_signer(holding)
+                is_deleted = deleted.has(holding.holder, holding.leaf.index) and not self._awaits_signer(holding)
                 if is_deleted or (not holding.reports and lacks_service(self._state, *key)):
                     self._note_deleted(holding, self._old_leaf(holding))
                 elif (present := self._without_gone(holding)) is not None:

@@ -148,6 +148,8 @@ def finding_of(
 
 def absence_of(holding: Holding, process: Process) -> Reason:
     """Return why a process is out of contact. ``FullFinding.is_fetched_once`` goes by this reason."""
+    if process.has_other_token:
+        return Reason.OTHER_TOKEN
     if process.has_ended:
         return Reason.ENDED
     return Reason.AWAY if process.report or holding.holder.host_id else Reason.NO_NEW_LEAF
@@ -257,9 +259,15 @@ class _Judge:
             return
         finding = self._by_reports(holding, judged) if holding.reports else self._by_receipt(holding, judged[0])
         if finding is not None:
-            self._findings.append((holding.holder, finding))
+            self._findings.append((holding.holder, self._with_cause(finding)))
         if (blocker := self._blocker(holding, current, finding)) is not None:
-            self._blockers.append((holding.holder, blocker))
+            self._blockers.append((holding.holder, self._with_cause(blocker)))
+
+    def _with_cause(self, finding: FullFinding) -> FullFinding:
+        """An agent reports only that its order fails. For a denied service, no further attempt will help."""
+        if finding.reason == Obstacle.NO_LEAF and finding.service in self._state.denied:
+            return replace(finding, reason=Reason.DENIED, due_at=0, last_failure="")
+        return finding
 
     def _counts(self, holding: Holding, process: Process) -> bool:
         """Return whether a process serves the service. If it does not, its program may keep the old roots, so name it."""
@@ -467,13 +475,15 @@ def _urgency(finding: FullFinding) -> tuple[bool, ...]:
 def _silence_of(process: Process) -> Reason:
     if process.report is None:
         return Reason.NO_NEW_LEAF
+    if process.has_other_token:
+        return Reason.OTHER_TOKEN
     return Reason.ENDED if process.has_ended else Reason.SILENT
 
 
 def _unverified(process: Process, report: Reported) -> Reason:
     if (secret := secret_of(report)) and secret.is_abandoned:
         return Reason.REMOVED
-    if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL}:
+    if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL, Note.OTHER_CAS}:
         return Reason(note_of(report))
     if not report.confirmed:
         return Reason.DELIVERED if note_of(report) == Note.SELF_RELOAD else Reason.WRITTEN

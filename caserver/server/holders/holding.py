@@ -31,6 +31,9 @@ class Process(Struct, frozen=True, gc=False):
     may_run: bool = False  # it is retired, but may yet show the contrary
     is_listed: bool = False  # it has sent its list of services, as agents do from release 0.5.0 on
     stored_failure: str = ""  # in a later report, which this server lacks
+    # It is away, and an agent with its name is connected as another holder. That proves nothing, because containers on
+    # different machines can have equal names. So only the advice differs.
+    has_other_token: bool = False
 
     @property
     def is_away(self) -> bool:

@@ -52,8 +52,8 @@ class Processes:
         self._calls = CallsWithoutToken()
         self.is_fleeting = False  # only a recent report shows that some process is connected
         self._called_at = dict[str, float]()  # the latest contact with any token, by reporter
+        self._connected = set[tuple[str, str]]()  # place and reporter of the agents that are no hosts
         self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
-        self._starts = dict[tuple[str, str, str], tuple[float, Holder]]()  # the latest, by service, place and reporter
 
     def add(self, record: ContactRecord) -> None:
         """Take the record of a contact."""
@@ -63,6 +63,8 @@ class Processes:
         else:
             self._calls.add_agent(caller, record.reporter, last_seen)
             self.seen.add(record, caller, last_seen)
+            if last_seen.presence is Presence.CONNECTED and caller.place and not caller.host_id:
+                self._connected.add((caller.place, record.reporter))
             if caller.kind is Kind.TOKEN:
                 self._called_at[record.reporter] = max(last_seen.called_at, self._called_at.get(record.reporter, 0))
 
@@ -72,13 +74,6 @@ class Processes:
         self._calls.add_agent(caller, reporter, LastSeen(Presence.AWAY, int(at), at))
         key = service, caller.at_any_address, reporter
         self._orders[key] = max(at, self._orders.get(key, at))
-
-    def add_starts(self, holder: Holder, reports: Sequence[Reported]) -> None:
-        """Take the times at which the agents of a holder have begun to report."""
-        for report in reports if holder.place and not holder.keeps_secrets else ():
-            key = report.service, holder.place, report.reporter
-            if not report.is_transient and report.since > self._starts.get(key, (0, holder))[0]:
-                self._starts[key] = report.since, holder
 
     def of_receipt(self, holder: Holder, leaf: Receipt) -> Process:
         """Return the process of a holder that does not report."""
@@ -101,10 +96,10 @@ class Processes:
         found = list[Process]()
         for report in lasting:
             process = self._of_report(holder, leaf, report, is_latest=report is lasting[0])
-            if self._has_new_token(holder, report, process.last_seen):
-                continue
             if process.id and not process.retired and self._is_replaced(report, lasting, process.last_failure):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
+            if process.is_away and not holder.keeps_secrets and (holder.place, report.reporter) in self._connected:
+                process = replace(process, has_other_token=True)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
         return found
@@ -236,17 +231,6 @@ class Processes:
         if process.id and obstacle != Obstacle.NO_LEAF:
             return process
         return replace(process, report=replace(report, obstacle=Reason.NO_GRANT, seen_at=self._now))
-
-    def _has_new_token(self, holder: Holder, report: Reported, last_seen: LastSeen) -> bool:
-        """Return whether an agent has gone on as another holder. Its reports there are about the same programs.
-
-        Two containers can have equal names and different tokens. If they have run at the same time, both count.
-        """
-        since, successor = self._starts.get((report.service, holder.place, report.reporter), (0, holder))
-        ended_at = max(
-            report.at, last_seen.called_at, last_seen.last_at - GRACE
-        )  # its last query may end a little later
-        return successor != holder and since > ended_at and last_seen.presence is not Presence.CONNECTED
 
     def _is_replaced(self, report: Reported, reports: Sequence[Reported], failure: str) -> bool:
         """Return whether another process of the holder has taken over from one that is not connected.

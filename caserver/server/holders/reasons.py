@@ -23,12 +23,14 @@ class Reason(StrEnum):
     PARTNER_FILE = "PartnerFile"
     NO_GRANT = "NoGrant"
     NO_TOKEN = "NoToken"  # noqa: S105 - a code
+    OTHER_TOKEN = "OtherToken"  # noqa: S105 - a code
     # Why a holder will block a change, although it is not behind yet.
     AWAY = "Away"
     DENIED = "Denied"
     # Why a holder is not verified, although nothing waits for it.
     PORT_CLOSED = "PortClosed"
     OTHER_PROTOCOL = "OtherProtocol"
+    OTHER_CAS = "OtherCAs"
     REMOVED = "Removed"
     REPLACED = "Replaced"
     DELIVERED = "Delivered"
@@ -77,7 +79,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.CHECK_FAILED: (
         "the program does not answer at the address in check, or no longer with TLS",
         outside(
-            f"repair the program, or correct that address; if the port now has another protocol, remove check; {_LOG}"
+            f"repair the program and its settings for TLS, or correct that address; if the port now has another protocol, remove check; {_LOG}"
         ),
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by its own clock", outside("set the clock of the host right")),
@@ -128,6 +130,10 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         outside(f"give its agent a valid token, or repair its login; {_LOG}"),
     ),
     Reason.AWAY: ("it is out of contact", outside(_REACH)),
+    Reason.OTHER_TOKEN: (
+        "it is out of contact, but an agent with its name now calls with another token",
+        outside(_REACH),
+    ),
     Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
     Reason.PORT_CLOSED: (
         "its files are written, but the port in check is closed",
@@ -139,6 +145,12 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
             "if the program greets before TLS, like MariaDB, or expects the PROXY protocol, remove check, and restart the "
             f"program after each revocation; otherwise correct that address, or the program's settings for TLS; {_LOG}"
         ),
+    ),
+    Reason.OTHER_CAS: (
+        "its program asks only for certificates of other CAs, so it probably refuses all mesh clients",
+        outside(
+            "let the program verify its clients with roots.pem, and reload it; the log of its agent names those CAs"
+        ).otherwise(outside("remove check"), "only if it must admit no mesh client"),
     ),
     Reason.REMOVED: (
         "its agent no longer serves this service",

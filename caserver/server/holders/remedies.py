@@ -100,12 +100,20 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     problem, remedy = _words(finding)
     if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
         return _of_refused_service(finding, host, problem, remedy)
+    if finding.reason == Reason.OTHER_TOKEN:
+        same = dismissal.given("if that agent is the same and is listed as current")
+        return problem, same.otherwise(remedy, "if it is another agent")
+    return problem, _of_absence(finding, host, remedy, dismissal)
+
+
+def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:
+    """Return the remedy for a holder that is silent or out of contact; for any other, the given one."""
     gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
-        # The servers do not recognize an agent that has since joined as a host, or that has another state file.
+        # An agent that has since joined as a host, or that has another state file, has another name.
         has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
         moved = " or its agent is listed as current under another name" if has_token else ""
         remedy = remedy.otherwise(dismissal, f"only if {gone} for good{moved}")
@@ -114,7 +122,7 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
         remedy = outside(
             f"read the log of its {sender}, which is connected; if the log has no error, restart the {sender}"
         )
-    return problem, remedy
+    return remedy
 
 
 def _of_refused_service(finding: FullFinding, host: Host | None, problem: str, remedy: Remedy) -> tuple[str, Remedy]:

@@ -72,7 +72,7 @@ class Survey(Struct, frozen=True, dict=True):
 
     @cached_property
     def denied(self) -> list[FullFinding]:
-        """The holders that still serve a denied service. They report no failure until their next order."""
+        """The holders that still serve a denied service."""
         return [each for each in self.evidence.blockers if each.reason == Reason.DENIED]
 
     @cached_property
@@ -84,7 +84,8 @@ class Survey(Struct, frozen=True, dict=True):
     def by_host(self) -> dict[str, list[FullFinding]]:
         """The findings by the ID of their host."""
         found: dict[str, list[FullFinding]] = {}
-        for each in (*self.evidence.findings, *self.denied):
+        unnoticed = (each for each in self.denied if (each.service, each.holder) not in self.by_name)
+        for each in (*self.evidence.findings, *unnoticed):
             found.setdefault(each.host_id, []).append(each)
         return found
 

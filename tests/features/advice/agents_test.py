@@ -7,6 +7,7 @@ import pytest
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.led_fleet import names
 from tests.testkit.api.revoking import Agent, read
+from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 
 UNKNOWN = {"Roots": [], "Path": []}
 
@@ -175,4 +176,40 @@ async def test_a_leaf_under_a_withdrawn_root_is_not_listed_as_current(place, is_
     (row,) = [row for row in (await place.run("caserver services")).splitlines() if row.startswith("job ")]
 
     assert (old.startswith(row.split()[2]), "current" in row) == (not is_fetched_again, is_fetched_again)
+    assert ("job " in await place.run(f"caserver services -root={old[:11]}")) != is_fetched_again
     assert ("job on" in (await place.type(["doctor"])).text.partition("WARN")[2]) != is_fetched_again
+
+
+@pytest.mark.parametrize("look", [STATUS, DOCTOR])
+async def test_a_program_that_verifies_its_clients_with_another_ca(place, look):
+    db = await place.fleet.checked("db-1", "db", confirms=False, extra={"OtherCAs": True})
+    await place.wait(10)
+    repair = Hand("verify its clients with roots.pem", lambda: vars(db).update(confirms=True, extra={}))
+
+    await Operator(place, repair, wrong("set exec")).repair(look)
+
+    assert db.confirms
+
+
+async def test_the_failing_orders_of_a_denied_service_get_no_advice_to_wait(place):
+    db = await place.fleet.checked("db-1", "db")
+    await place.run("caserver services deny db")
+    await place.run("caserver rotate")
+    db.is_running = False
+    await db.report(Obstacle="NoLeaf")
+
+    for command in ("holders", "hosts", "status", "doctor"):
+        text = " ".join((await place.type([command])).text.split())
+        assert ("its service is denied" in text, "tries again" in text) == (True, False), text
+    assert (await place.run("caserver hosts read db-1")).count("Remedy:") == 1
+
+
+@pytest.mark.parametrize("reloads", [True, False])
+async def test_a_forced_rotation_is_no_outage_if_all_programs_load_their_files(place, reloads):
+    await place.fleet.checked("db-1", "db", confirms=False, extra={"SelfReload": reloads})
+    await place.run("caserver rotate -force-without-cross-signing")
+    await place.wait(60)
+
+    (line,) = [line for line in (await place.type(["doctor"])).text.splitlines() if "reject new leaves" in line]
+
+    assert (line.split()[0], "broken now" in line) == (("WARN", False) if reloads else ("FAIL", True))

@@ -7,7 +7,8 @@ from functools import partial
 import pytest
 
 from caserver.health.cluster import check_hosts
-from tests.features.advice.hands import STARTS_AGENT, hands_at
+from tests.features.advice.hands import STARTS_AGENT, hands_at, steal
+from tests.testkit.api.led_fleet import QUIET
 from tests.testkit.cli.scripted_answers import host
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 
@@ -125,12 +126,26 @@ async def test_an_anonymous_token_that_gets_leaves_is_not_fit_for_production(pla
     assert operator.typed == ["caserver tokens read 00000000-0000-0000-0000-000000000002"]
 
 
-async def test_an_agent_with_a_new_token_needs_no_repair(place):
-    await place.fleet.stop(await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16))
-    await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
+@pytest.mark.parametrize("look", [STATUS, DOCTOR, "revoke", "unfinished revocation"])
+async def test_the_former_holder_of_an_agent_with_a_new_token_is_dismissed(place, look):
+    agent = await place.fleet.reporting(await place.fleet.token("db"), reporter="c" * 16)
+    stolen = await steal(place) if look not in {STATUS, DOCTOR} else (await place.host("thief")).leaf
+    await place.fleet.give_new_token(agent)
+    await place.wait(QUIET)
+    operator = Operator(place, wrong(STARTS_AGENT), facts=["agent is the same"])
 
-    assert "Healthy" in await place.run(STATUS)
-    assert "start the agent" not in await place.run("caserver revoke -host=web-1 -dry-run")
+    assert "start the agent" not in (await place.type(["revoke", "-host=thief", "-dry-run"])).text
+    if look == "unfinished revocation":
+        await place.fleet.finish(host="thief")
+        await place.wait(10)
+    await (
+        operator.achieve("caserver revoke -host=thief")
+        if look == "revoke"
+        else operator.repair(DOCTOR if look == DOCTOR else STATUS)
+    )
+
+    assert operator.typed[0].startswith("caserver holders dismiss")
+    assert agent.accepts(stolen) == (look in {STATUS, DOCTOR})
 
 
 async def test_the_former_holder_of_an_agent_that_has_joined_as_a_host_is_dismissed(place):

@@ -1,11 +1,11 @@
-"""A token names a holder, so an agent with a new token is a new holder. Its former holder must not stay behind."""
+"""A token names a holder, so an agent with a new token is a new holder. It keeps the leaf of its former holder."""
 
 import pytest
 import pytest_asyncio
 
 from tests.testkit.api.acl_world import MASTER, made_token
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
-from tests.testkit.api.revoking import Holder
+from tests.testkit.api.revoking import Holder, read
 
 AGENT = {"reporter": "c" * 16, "name": "db-1", "configured": ("db",)}
 
@@ -16,72 +16,60 @@ async def fleet():
         yield found
 
 
-async def start(fleet, service="db", **changes):
-    token = await made_token(fleet.world, ServiceIdentities=[{"ServiceName": service}])
-    fleet.holders.append(holder := Holder(fleet.world, service, token["SecretID"], token["AccessorID"]))
+async def start(fleet, **changes):
+    token = await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "db"}])
+    fleet.holders.append(holder := Holder(fleet.world, "db", token["SecretID"], token["AccessorID"]))
     return await fleet.reporting(holder, **AGENT | changes)
 
 
-async def offline(fleet):
-    return [name for name, _ in names((await fleet.survey())["Away"])]
+async def listed(fleet, group):
+    return names((await fleet.survey())[group])
 
 
-@pytest.mark.parametrize("obstacle", ["", "CommandFailed"])
-async def test_a_revocation_does_not_wait_for_the_former_token_of_an_agent(fleet, obstacle):
-    thief = await fleet.checked("thief")
-    former = await start(fleet)
-    await former.report(Obstacle=obstacle)
-    former.is_running = thief.is_running = False
-    await fleet.pass_time(1)
+async def test_an_agent_stays_a_holder_when_its_former_token_is_deleted(fleet):
     agent = await start(fleet)
-    await fleet.stop()
+    former = agent.id
+    await fleet.give_new_token(agent)
+    read(await fleet.world.fetch("DELETE", f"/v1/acl/token/{former}", {"X-Consul-Token": MASTER}))
 
-    assert (await fleet.survey())["Gone"] == 0
+    await fleet.stop(agent)
+
+    assert await listed(fleet, "Blockers") == [(f"token {agent.id} on db-1", "Away")]
+
+
+@pytest.mark.parametrize("other", [{"name": "db-2"}, {"reporter": "d" * 16}], ids=["machine", "agent"])
+async def test_another_agent_inherits_no_leaf(fleet, other):
+    agent = await start(fleet)
+    former = agent.id
+    vars(agent).update(other)
+    await fleet.give_new_token(agent)
+
+    await fleet.pass_time(QUIET)
+
+    assert await listed(fleet, "Checked") == []
+    assert await listed(fleet, "Blockers") == [(f"token {former} on db-1", "Away")]
+
+
+async def test_the_former_holder_is_named_as_such_while_the_agent_runs(fleet):
+    agent = await start(fleet)
+    former = agent.id
+    await fleet.give_new_token(agent)
+    await fleet.pass_time(QUIET)
+
+    assert await listed(fleet, "Checked") == [(f"token {agent.id} on db-1", "Verified")]
+    assert await listed(fleet, "Blockers") == [(f"token {former} on db-1", "OtherToken")]
+
+    await fleet.stop(agent)
+
+    assert [reason for _, reason in await listed(fleet, "Blockers")] == ["Away", "Away"]
+
+
+async def test_a_revocation_waits_for_a_stopped_container_whose_name_another_one_has(fleet):
+    thief, first = await fleet.checked("thief"), await start(fleet)
+    await fleet.stop(thief, first)
+    await start(fleet)
+
     await fleet.finish(host="thief")
 
-    assert await fleet.run_for(60) is not None
-    assert not agent.accepts(thief.leaf)
-
-
-async def test_an_agent_that_stops_after_a_new_token_is_offline_once(fleet):
-    await fleet.stop(await start(fleet))
-    await fleet.stop(agent := await start(fleet))
-
-    assert await offline(fleet) == [f"token {agent.id} on db-1"]
-
-
-@pytest.mark.parametrize(
-    "other",
-    [
-        {"name": "db-2"},
-        {"reporter": "c" * 8 + "d" * 8},
-        {"service": "web", "configured": ("web",)},
-        {"is_transient": True},
-    ],
-    ids=["machine", "agent", "service", "program without files"],
-)
-async def test_another_holder_does_not_end_a_stopped_agent(fleet, other):
-    await fleet.stop(former := await start(fleet))
-    await start(fleet, **other)
-
-    assert await offline(fleet) == [f"token {former.id} on db-1"]
-
-
-async def test_containers_with_equal_names_that_ran_together_stay_apart(fleet):
-    first = await start(fleet)
-    await fleet.pass_time(5)
-    await start(fleet)
-    await fleet.world.clock.advance(QUIET)  # both only wait in their queries
-
-    await fleet.stop(first)
-
-    assert await offline(fleet) == [f"token {first.id} on db-1"]
-
-
-async def test_a_deleted_token_cannot_hide_a_stopped_agent(fleet):
-    await fleet.stop(former := await start(fleet))
-    await fleet.stop(thief := await start(fleet))
-
-    await fleet.world.fetch("DELETE", f"/v1/acl/token/{thief.id}", {"X-Consul-Token": MASTER})
-
-    assert await offline(fleet) == [f"token {former.id} on db-1"]
+    assert await fleet.run_for(QUIET, step=5) is None
+    assert names((await fleet.status())["Blockers"]) == [(f"token {first.id} on db-1", "OtherToken")]

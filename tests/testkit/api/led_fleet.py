@@ -3,7 +3,7 @@
 from contextlib import asynccontextmanager
 from urllib.parse import urlencode
 
-from tests.testkit.api.acl_world import get, guarded, put
+from tests.testkit.api.acl_world import get, guarded, made_token, put
 from tests.testkit.api.revoking import Fleet, read
 
 QUIET = 60  # seconds after which the presence of every holder is known
@@ -17,6 +17,13 @@ class LedFleet(Fleet):
     async def checked(self, name, service="web", **settings):
         """Start an agent whose check verifies its program."""
         return await self.agent(name, service, **{"configured": (service,)} | settings)
+
+    async def give_new_token(self, agent):
+        """Let an agent go on with another token. Like a real one, it keeps its leaf, and only reports again."""
+        token = await made_token(self.world, ServiceIdentities=[{"ServiceName": agent.service}])
+        agent.token, agent.id = token["SecretID"], token["AccessorID"]
+        await agent.report()
+        self.connect()
 
     async def stop(self, *agents):
         for agent in agents:

@@ -36,6 +36,7 @@ from caserver.server.holders.remedies import words_of
 from caserver.server.node.survey import Survey
 from caserver.server.raft.ports import Leadership
 from caserver.server.replication.selectors import urgent_facts
+from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.machine.revocation import is_unfinished
 from caserver.server.state.stored.model import CARoot, CAState, LeafBatch
 from caserver.server.state.views.lifecycle import kept_because, listed_until, renew_at
@@ -353,12 +354,15 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
     await fresh_state(node, call)
     view = await _look(node)
     state, services, survey, census = view.state, view.services, view.survey, view.survey.census
-    if root_id not in {"", _FORMER} and not any(root.id.startswith(root_id) for root in state.roots):
+    known = withdrawn_ids(state).union(root.id for root in state.roots)
+    if root_id not in {"", _FORMER} and not any(each.startswith(root_id) for each in known):
         raise InvalidQuery(f'No root in the trust bundle begins with "{root_id[:64]}"')
     shown = {name: _shown(name, each.newest, census, root_id) for name, each in services.items() if search in name}
     matched = sorted((name, leaf) for name, leaf in shown.items() if leaf is not None and leaf.not_after <= last)
     failing = Counter(each.service for each in survey.failing if search in each.service)
-    denied = [each for each in survey.denied if search in each.service]
+    problems = survey.problems(PAGE, search)
+    named = {(each.service, each.holder) for each in problems}
+    denied = [each for each in survey.denied if search in each.service and (each.service, each.holder) not in named]
     page = (
         ServiceStatus.of(name, services[name].count, leaf, survey, failing[name])
         for name, leaf in matched[offset:][:limit]
@@ -370,7 +374,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
         leaves=tuple(page),
         unknown=census.doubt(),
         failing=failing.total(),
-        problems=Straggler.all_of(survey, state.acl, [*survey.problems(PAGE, search), *denied[:PAGE]]),
+        problems=Straggler.all_of(survey, state.acl, [*problems, *denied[:PAGE]]),
     )
     return json_reply(node, call, document)
 

@@ -108,6 +108,7 @@ def _note(report: Report, entry: ServiceReport) -> str:
         Note.NO_LEAF: _is_refused(entry),
         Note.PORT_CLOSED: entry.port_closed,
         Note.OTHER_PROTOCOL: entry.other_protocol,
+        Note.OTHER_CAS: entry.other_cas,
         Note.VERIFIED: entry.verified,
         Note.SELF_RELOAD: entry.self_reload,
     }

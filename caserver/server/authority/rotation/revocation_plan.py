@@ -59,6 +59,7 @@ _UNAWAITED = {
     Reason.REMOVED: "no agent serves these services any more; if a program still runs, stop it",
     Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
     Reason.OTHER_PROTOCOL: "check cannot speak the protocol of these programs, so nobody has seen their roots",
+    Reason.OTHER_CAS: "these programs ask only for certificates of other CAs, so nobody has seen our roots there",
 }
 
 

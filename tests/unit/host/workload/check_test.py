@@ -255,7 +255,9 @@ async def test_a_program_that_asks_only_for_other_cas_is_logged_once_and_never_c
             ask_for_another_ca(rig)
             assert (await rig.after(40), rig.report.verified) == (("A", "A", False, None), False)
             assert (await rig.after(70, rig.rotate), len(rig.ran)) == (("AB", "BA", False, None), 2)
+            assert rig.report.other_cas
             del rig.shake
             assert (await rig.after(40), rig.report.verified) == (("AB", "BA", True, None), True)
+            assert not rig.report.other_cas
     (line,) = [line for line in logs if line["log_level"] == "warning"]
     assert ("CN=HTTPS CA" in line["client_cas"], "roots.pem" in line["remedy"]) == (True, True)
