@@ -65,10 +65,17 @@ class Probe:
         self._is_direct = False  # it hangs up after handshakes, but has refused the request of PostgreSQL
 
     def shake(
-        self, server_name: str | None, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+        self,
+        server_name: str | None,
+        chain_pem: str = "",
+        key: Secret | None = None,
+        *,
+        waits: bool = False,
+        is_brief: bool = False,
     ) -> Handshake:
         """Make one handshake, and present a chain if there is one. ``waits`` gives the server time to refuse it.
 
+        ``is_brief`` repeats a handshake that has worked, and only collects what the server presents.
         ValueError for an invalid host or name, and UnusableIdentity.
         """
         if key is not None and not can_sign_with(key):
@@ -79,6 +86,8 @@ class Probe:
         except (OSError, ValueError) as exc:
             raise UnusableIdentity(str(exc)) from exc
         attempt = partial(self._attempt, context, server_name, waits=waits, pauses=waits and has_mldsa)
+        if is_brief:
+            return attempt(is_postgresql=self._is_postgresql, is_brief=True)
         clock = SystemClock()
         began = clock.monotonic()
         found = attempt(is_postgresql=self._is_postgresql)
@@ -146,6 +155,7 @@ class Probe:
         is_postgresql: bool,
         pauses: bool = False,
         is_corked: bool = False,
+        is_brief: bool = False,
     ) -> Handshake:
         requests = certificate_requests(context, _await_reaction if pauses else None)
         try:
@@ -164,9 +174,7 @@ class Probe:
             error, is_closed = None, False
             try:
                 _despite_stale_error(connection.do_handshake)
-                connection.settimeout(_REFUSAL_WAIT if waits else _HANG_UP_WAIT)
-                with contextlib.suppress(TimeoutError):  # the server waits for our request
-                    is_closed = not _despite_stale_error(lambda: connection.recv(1))
+                is_closed = not is_brief and _hangs_up(connection, _REFUSAL_WAIT if waits else _HANG_UP_WAIT)
             except OSError as exc:
                 error = exc
             found = Handshake(presented_chain(connection), b"".join(requests), error, is_closed)
@@ -179,6 +187,14 @@ class Probe:
         # OpenSSL sends a long chain before it signs. If the server refuses it meanwhile, our next write fails, and OpenSSL
         # never reads the alert. So try again, and send chain and signature together.
         return self._attempt(context, server_name, waits=waits, is_postgresql=is_postgresql, is_corked=True)
+
+
+def _hangs_up(connection: ssl.SSLSocket, seconds: float) -> bool:
+    """Return whether the server closes the connection after the handshake; OSError if it sends an alert."""
+    connection.settimeout(seconds)
+    with contextlib.suppress(TimeoutError):  # the server waits for our request
+        return not _despite_stale_error(lambda: connection.recv(1))
+    return False
 
 
 def _await_reaction(connection: ssl.SSLSocket) -> None:

@@ -16,9 +16,12 @@ Chain = Sequence[x509.Certificate]  # the leaf first
 Accepts = Callable[[Chain], bool]
 StatusOf = Callable[[Chain], int | None]  # of an HTTP request with this chain, or with none; None without an answer
 
-VERIFY_CLIENTS = "check in its settings that it verifies its clients with the present roots, and read its log"
+VERIFY_CLIENTS = (
+    "check in its settings that it verifies its clients with the present roots and without a CRL, and read its log"
+)
 _NAME = "peer"
-_REFUSALS = frozenset({400, 401, 403, 495})  # statuses for an invalid certificate
+_OF_TLS = frozenset({400, 495})  # statuses of nginx for an invalid certificate
+_REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
 
 
 def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
@@ -45,11 +48,11 @@ def check_by_requests(
     status = None if foreign is None else status_of(own)
     if foreign is None or status is None:
         if own_fault:
-            return _with_cause("the handshake accepts every certificate", own_fault, now), None
+            return _with_cause("it is unknown whether the service admits your certificate", own_fault, now), None
         return _warning("not checked: the handshake accepts your certificate, but also an invalid one"), None
-    if foreign < HTTPStatus.BAD_REQUEST:
+    if foreign < HTTPStatus.MULTIPLE_CHOICES:
         return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
-    if status == foreign in _REFUSALS and (cause := own_fault or other_cas):
+    if status == foreign in _REFUSALS and (cause := own_fault or (other_cas if status in _OF_TLS else None)):
         return _with_cause(f"the service rejects your certificate (HTTP status {status})", cause, now), None
     if status == foreign or foreign not in _REFUSALS:
         return _warning(

@@ -23,11 +23,10 @@ from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.checks import Check
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.diagnosis import Root, TrustBundle
-from caserver.pki.peer_requests import VERIFY_CLIENTS, Accepts, StatusOf, check_by_requests, with_unknown_issuer
+from caserver.pki.peer_requests import VERIFY_CLIENTS, Accepts, Chain, StatusOf, check_by_requests, with_unknown_issuer
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
 from caserver.pki.post_quantum.trial import offered_schemes
 
-Chain = Sequence[x509.Certificate]  # the leaf first
 Credential = tuple[Chain, Secret]  # with its key
 
 _NAME = "peer roots"

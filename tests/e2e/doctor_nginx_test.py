@@ -2,9 +2,8 @@
 
 import json
 import shutil
-import socket
 import subprocess
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 
 import pytest
 
@@ -20,13 +19,9 @@ SITES = {
     "any CA": "ssl_verify_client optional_no_ca;",
     "other CA": "ssl_verify_client on; ssl_client_certificate other.pem;",
     "former root": f"{_BY_ITSELF} ssl_trusted_certificate former.pem;",
+    "shared port": "ssl_verify_client on; ssl_client_certificate roots.pem;",
     "bad request": "ssl_verify_client on; ssl_client_certificate roots.pem; return 400;",
 }
-
-
-def listens(port):
-    with suppress(OSError), socket.create_connection((LOOPBACK, port)):
-        return True
 
 
 @pytest.fixture(scope="module")
@@ -45,7 +40,17 @@ def doctor(tmp_path_factory):
     def look(site, leaf):
         flags = f"-tls={LOOPBACK}:{ports[site]}", f"-cert={home / leaf}", f"-key={home / leaf}"
         printed = run_cli("doctor", f"-http-addr={node.url}", "-format=json", *flags)
-        return [each for each in json.loads(printed.stdout)["Checks"] if each["Name"].startswith("peer")]
+        return [each for each in json.loads(printed.stdout)["Checks"] if each["Name"].startswith(("peer", "processes"))]
+
+    def run_nginx(leaf, names):
+        tls = f"ssl reuseport; ssl_certificate {leaf}; ssl_certificate_key {leaf}; ssl_verify_depth 10;"
+        sites = (f"server {{ listen {LOOPBACK}:{ports[name]} {tls} {SITES[name]} return 200; }}" for name in names)
+        paths = (f"{each}_temp_path {home}/temp;" for each in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
+        start = f"daemon off; master_process off; pid {home}/{leaf}.pid; events {{}}"
+        (home / f"{leaf}.conf").write_text(f"{start} http {{ access_log off; {' '.join([*paths, *sites])} }}")
+        nginx = stack.enter_context(subprocess.Popen(["nginx", "-e", "stderr", "-c", home / f"{leaf}.conf"]))
+        stack.callback(nginx.terminate)
+        wait_for("nginx", lambda: (home / f"{leaf}.pid").exists() or None)  # it writes that file after it listens
 
     with ExitStack() as stack:
         (node,) = stack.enter_context(Cluster(home, ["n1"], dev=True)).start_ready()
@@ -60,14 +65,8 @@ def doctor(tmp_path_factory):
             save_leaf(name)
         WebCA(home).issue("other", hosts=("localhost",))  # it writes other.pem
         ports = dict(zip(SITES, free_ports(len(SITES)), strict=True))
-        tls = "ssl_certificate web; ssl_certificate_key web; ssl_verify_depth 10;"
-        sites = (f"server {{ listen {LOOPBACK}:{ports[name]} ssl; {tls} {SITES[name]} return 200; }}" for name in SITES)
-        paths = (f"{each}_temp_path {home}/temp;" for each in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
-        start = f"daemon off; master_process off; pid {home}/pid; events {{}}"
-        (home / "nginx.conf").write_text(f"{start} http {{ access_log off; {' '.join([*paths, *sites])} }}")
-        nginx = stack.enter_context(subprocess.Popen(["nginx", "-e", "stderr", "-c", home / "nginx.conf"]))
-        stack.callback(nginx.terminate)
-        wait_for("nginx", lambda: listens(ports["bad request"]))
+        run_nginx("stolen", ["shared port"])
+        run_nginx("web", SITES)
         yield look
 
 
@@ -83,6 +82,7 @@ def test_a_correct_nginx_gets_no_warning(doctor):
         ("any CA", "shop", "warning", "admits a certificate of an unknown CA"),
         ("other CA", "shop", "failure", "rejects your certificate"),
         ("former root", "shop", "failure", "has not loaded the active"),
+        ("shared port", "shop", "failure", "several processes answer there"),
         ("bad request", "shop", "warning", "status 400, and an invalid one with 400"),
     ],
 )

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from ipaddress import ip_address
+from itertools import takewhile
 
 from msgspec.json import decode
 from msgspec.structs import replace
@@ -30,10 +31,11 @@ from caserver.pki import diagnosis, peer_roots
 from caserver.pki.certificates import to_pem
 from caserver.pki.checks import Check
 from caserver.pki.diagnosis import TrustBundle, check_connection, has_mldsa_key
-from caserver.pki.peer_roots import Chain
+from caserver.pki.peer_requests import Chain
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import CLASSICAL, library_remedy
 
+_SAMPLES = 20  # further handshakes; several processes can share a port
 _OTHER_SITE = "If the port serves several sites, first give the name of the service in -server-name"
 
 
@@ -121,6 +123,9 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=server_name, host=_dns_name(parsed))
     if checks[0].remedy and not server_name:  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
+    checks += _check_further_answers(
+        partial(probe.shake, _server_name(parsed), own, key, is_brief=True), chain, bundle, now
+    )
     acceptance, of_own = [], []
     if was_asked:
         of_own, cause = _check_leaf(api, own, bundle, now), peer_roots.check_client_cas(bundle, request)
@@ -150,6 +155,21 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         found = [check_connection(exc, address)]
     doubted = {each.name for each in found}
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
+
+
+def _check_further_answers(
+    shake: Callable[[], Handshake], first: str, bundle: TrustBundle, now: datetime
+) -> list[Check]:
+    """Warn if an address shows several certificates. All other checks have then seen only one of its processes."""
+    answers = (shake().chain for _ in range(_SAMPLES))
+    if len(chains := {first, *takewhile(bool, answers)}) == 1:
+        return []
+    problem = f"the address shows {len(chains)} different certificates, so several processes answer there"
+    remedy = "if it is a load balancer, check each backend; otherwise stop the former process, which `ss -ltnp` shows at that port"
+    found = (each for chain in sorted(chains) for each in diagnosis.check_certificate(chain, bundle, now))
+    if fault := diagnosis.present_failure([*found], now):
+        return [Check("processes", f"{problem}; for one of them, {fault.result}", remedy, now)]
+    return [Check("processes", problem, remedy, is_warning=True)]
 
 
 def _as_pem(chain: Chain) -> str:

@@ -23,7 +23,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import takewhile
 from math import inf
+from operator import attrgetter
 from pathlib import Path
 from typing import Protocol
 
@@ -45,7 +47,7 @@ from caserver.host.workload.check_names import Found, Name, NameSearch, shown_in
 from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
-from caserver.pki import peer_roots
+from caserver.pki import peer_requests, peer_roots
 from caserver.pki.certificates import read_all
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.effect_report import Obstacle
@@ -58,6 +60,10 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 # For one identity, and counted separately for the leaf of another service.
 _RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs another repair
+# Further handshakes that confirm a change, because several processes can share a port. The second number applies once
+# their answers have differed; otherwise one of the many looks at such a port would pass by chance.
+_SAMPLES = (8, 40)
+_ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at that port; then correct the command that reloads it"
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 _REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
@@ -71,7 +77,13 @@ class Prober(Protocol):
     """Makes handshakes with one program, like ``Probe``."""
 
     def shake(
-        self, server_name: Name, chain_pem: str = "", key: Secret | None = None, *, waits: bool = False
+        self,
+        server_name: Name,
+        chain_pem: str = "",
+        key: Secret | None = None,
+        *,
+        waits: bool = False,
+        is_brief: bool = False,
     ) -> Handshake:
         """Make one handshake."""
         ...
@@ -122,11 +134,12 @@ class Check:
         files: Sequence[Path],
         before: Check | None = None,
         former: Sequence[Given] = (),
+        may_share_port: bool = True,
     ) -> None:
         """``repeat`` runs one of the commands of the workload again; it also gets the chain that the program shows.
 
         ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
-        An owner that stores them itself gives no files, but ``former``.
+        An owner that stores them itself gives no files, but ``former``. ``may_share_port`` is false for a pod.
         """
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
         self._clock, self._workers, self._files = clock, workers, files
@@ -145,6 +158,8 @@ class Check:
         self.roots: Roots | None = None
         self.proof = ONLY_WRITTEN
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
+        self._may_share_port = may_share_port
+        self._is_split = False  # its answers have differed since the last good look
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else former:
             self._remember(each)
@@ -309,6 +324,8 @@ class Check:
             log.warning(_REFUSES_MESH, client_cas=self._other_cas, remedy=USE_ROOTS)
         elif self.obstacle is None:
             log.info("the program has its identity again")
+        elif self._is_split:
+            log.warning("several processes share the port, and one has outdated files", remedy=_ORPHAN)
         elif seen.presents:
             log.warning("the address in check presents another identity", presents=seen.presents, remedy=_OTHER_PROGRAM)
         else:
@@ -366,6 +383,8 @@ class Check:
             first = found.handshake
             if not first.chain:
                 return self._without_handshake(found)
+            if self._may_share_port and not proven:
+                first = self._outdated_answer(found, given, gone) or first
             chain = _served_chain(first, leaf, roots)
             presents, is_other_service = shown_instead(first, leaf)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
@@ -400,13 +419,33 @@ class Check:
             other_cas=other_cas,
         )
 
+    def _outdated_answer(self, found: Found, given: Given, gone: peer_requests.Chain) -> Handshake | None:
+        """Return the answer of a further process at the port that lacks an identity which the first answer has shown.
+
+        For example, HAProxy has lost its pid file, so a reload has left the former process running. That one still admits
+        an attacker in every second connection.
+        """
+        leaf, roots = given.leaf, _loaded(given.bundle.roots)
+
+        def is_outdated(answer: Handshake) -> bool:
+            has_roots = peer_roots.names_roots(answer.request, roots, gone, _foreign_roots(given))
+            return _served_chain(answer, leaf, roots) != leaf.chain or has_roots is False
+
+        if is_outdated(found.handshake):
+            return None
+        shake = partial(self._probe.shake, found.name, leaf.chain_pem, leaf.key, is_brief=True)
+        answers = takewhile(attrgetter("chain"), (shake() for _ in range(_SAMPLES[self._is_split])))
+        outdated = next(filter(is_outdated, answers), None)
+        self._is_split = outdated is not None
+        return outdated
+
     def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
         """Return chain and key of the former leaves that we can present. The refusal of an expired leaf proves nothing."""
         now = self._clock.now().timestamp()
         leaves = (given.leaf for given in former if given.leaf.not_after > now)
         return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if can_sign_with(leaf.key)]
 
-    def _accepts(self, server_name: Name, chain: peer_roots.Chain, key: Secret) -> bool:
+    def _accepts(self, server_name: Name, chain: peer_requests.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
         pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
         for _ in range(2):  # a program that ends just now hangs up like a program that refuses us, but only once
@@ -427,7 +466,7 @@ def _foreign_roots(given: Given) -> list[x509.Certificate]:
     return _loaded([der for each in given.foreign for der in each.roots])
 
 
-def _served_chain(handshake: Handshake, leaf: Leaf, roots: peer_roots.Chain) -> Chain:
+def _served_chain(handshake: Handshake, leaf: Leaf, roots: peer_requests.Chain) -> Chain:
     """Return the chain of a handshake in the form of ``leaf.chain``."""
     served = peer_roots.without_roots(read_all(handshake.chain), _loaded(leaf.chain), roots)
     return tuple(each.public_bytes(Encoding.DER) for each in served)

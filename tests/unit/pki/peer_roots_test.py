@@ -55,7 +55,7 @@ def test_requests_show_the_roots_of_a_server_whose_handshake_accepts_everything(
     assert (peer.severity, "has not loaded" in roots.result, bool(roots.remedy)) == ("ok", is_outdated, is_outdated)
 
 
-@pytest.mark.parametrize("statuses", [(200, 200), (400, 400), (200, 502), (None, 400), (200, None)])
+@pytest.mark.parametrize("statuses", [(200, 200), (400, 400), (200, 502), (200, 302), (None, 400), (200, None)])
 def test_only_the_refusal_of_a_forged_leaf_shows_that_a_server_verifies(statuses):
     assert [each.severity for each in checks(ACTIVE, own=NEW, verifies=False, statuses=statuses)] == ["warning"] * 2
 

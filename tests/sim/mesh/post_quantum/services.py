@@ -50,7 +50,9 @@ class Program(Service):
             found["exec_roots_offset"] = f"{SPREAD // 2}s"
         return found
 
-    def shake(self, _server_name: str, chain_pem: str = "", _key: object = None, *, waits: bool = False) -> Handshake:
+    def shake(
+        self, _server_name: str, chain_pem: str = "", _key: object = None, *, waits: bool = False, **_: bool
+    ) -> Handshake:
         """Answer a handshake of TLS 1.3, which refuses a client only after its end (port ``Prober``)."""
         block(asyncio.sleep(_HANDSHAKE))
         if (loaded := self.loaded) is None:

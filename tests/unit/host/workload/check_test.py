@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import random
 import socket
 import ssl
 
@@ -261,3 +262,20 @@ async def test_a_program_that_asks_only_for_other_cas_is_logged_once_and_never_c
             assert not rig.report.other_cas
     (line,) = [line for line in logs if line["log_level"] == "warning"]
     assert ("CN=HTTPS CA" in line["client_cas"], "roots.pem" in line["remedy"]) == (True, True)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_a_former_process_that_shares_the_port_is_never_taken_for_loaded(rig, seed):
+    choose, obstacles = random.Random(seed).choice, set()
+    async with rig.agent(command=RELOAD, check=CHECK):
+        orphan = Rig.shake(rig)
+        rig.shake = lambda *_, **__: choose([orphan, Rig.shake(rig)])
+        with capture_logs() as logs:
+            await rig.after(20, rig.rotate)
+            for _ in range(300):
+                obstacles.add((await rig.after(3))[3])
+        del rig.shake
+
+        assert await rig.after(5) == ("AB", "BA", True, None)
+    assert obstacles == {Obstacle.NOT_LOADED}
+    assert ["ss -ltnp" in line["remedy"] for line in logs if "share the port" in line["event"]] == [True]
