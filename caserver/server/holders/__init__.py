@@ -26,6 +26,7 @@ skip            one revocation may go on without a process   in the state, until
 1. A deleted host or token is no holder, whatever else is known (``deleted``). Only a Secret stays one, until its signer
    reports with another token.
 2. A report wins over a receipt, because a leaf that was sent is not yet in use. A receipt wins over the ledger.
+   An agent with a new token keeps its leaf, so it counts under both tokens until the former one is deleted or dismissed (``heirs``).
 3. A process that has announced reports moves only by a report. If the servers have lost it, the process is behind.
 4. A call wins over an earlier dismissal, skip or shutdown (``exemptions``), also if only the state shows that call.
    Silence changes nothing but the presence. A call without a valid token (``unrecognized``) does not end a dismissal.

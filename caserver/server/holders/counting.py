@@ -7,7 +7,7 @@ holder. An agent that has announced reports moves only by them, so a stand-in re
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from functools import cache, cached_property
 from math import inf
 from operator import attrgetter
@@ -24,6 +24,7 @@ from caserver.server.holders.census import AT_ONCE, Census, Lag
 from caserver.server.holders.contacts import LINGER, ContactRecord
 from caserver.server.holders.deleted import DeletedCallers, has_left, lacks_service
 from caserver.server.holders.doubts import Doubts
+from caserver.server.holders.heirs import heirs
 from caserver.server.holders.holding import Holding
 from caserver.server.holders.identity import CACHED_LEAF, UNKNOWN, Holder, Kind, read_holder, read_ledger_name
 from caserver.server.holders.pod_table import MaySign
@@ -297,7 +298,7 @@ class _Count:
         lasting = (report for report in reports if report.not_after > self._now or note_of(report) != Note.NO_LEAF)
         latest_first = sorted([*lasting, *self._stand_ins(), *self._of_failures()], key=attrgetter("at"), reverse=True)
         if with_leaves is not None:
-            with_leaves |= self._heirs(latest_first, with_leaves)
+            with_leaves |= yield from heirs(latest_first, with_leaves, self._merged)
         processes = set[tuple[str, Holder, str]]()  # whose latest report has been read
         for done, report in enumerate(latest_first, 1):
             holder = self._merged(report.holder)
@@ -342,14 +343,6 @@ class _Count:
     def _accounts_with_leaves(self) -> set[_Key]:
         """Return service and account of each holder with a leaf."""
         return {(service, holder.owner) for service, holder in (*self._latest, *self._recorded)}
-
-    def _heirs(self, reports: Sequence[Reported], with_leaves: Collection[_Key]) -> set[_Key]:
-        """Return service and account of each agent with a new token. It keeps the leaf that its former token has ordered."""
-        owners = defaultdict[tuple[str, str, str], list[_Key]](list)
-        for report in reports:
-            if (holder := self._merged(report.holder)).place and not (holder.host_id or report.is_void):
-                owners[report.service, holder.place, report.reporter].append((report.service, holder.owner))
-        return {key for keys in owners.values() if any(each in with_leaves for each in keys) for key in keys}
 
     def _stand_ins(self) -> Iterator[LostReport]:
         """Yield a report for each agent that only the ledger knows, so that a loss of the records hides no stopped agent."""

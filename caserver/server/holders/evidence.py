@@ -24,7 +24,7 @@ from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.identity import UNKNOWN, Holder, read_holder
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.presence import Presence
-from caserver.server.holders.reasons import FAILURES, HANDOVER, Reason
+from caserver.server.holders.reasons import FAILURES, HANDOVER, USUAL, Reason
 from caserver.server.holders.reissue import RENEW_WINDOW_MIN
 from caserver.server.holders.reported import GRACE, Goal, KnownRoots, Note, Reported, RevocationStep, note_of, secret_of
 from caserver.server.state.machine.federation_apply import partners_of
@@ -264,8 +264,8 @@ class _Judge:
             self._blockers.append((holding.holder, self._with_cause(blocker)))
 
     def _with_cause(self, finding: FullFinding) -> FullFinding:
-        """An agent reports only that its order fails. For a denied service, no further attempt will help."""
-        if finding.reason == Obstacle.NO_LEAF and finding.service in self._state.denied:
+        """Name the denial of a service as the cause of a failed order. The agent reports only the failure."""
+        if Obstacle.NO_LEAF in {finding.reason, finding.last_failure} and finding.service in self._state.denied:
             return replace(finding, reason=Reason.DENIED, due_at=0, last_failure="")
         return finding
 
@@ -355,11 +355,15 @@ class _Judge:
             evidence.confirmed += 1
         else:
             evidence.written += 1
-        for process, report in zip(processes, reports, strict=True):
+        unverified = [
+            finding_of(holding, process, _unverified(process, report))
+            for process, report in zip(processes, reports, strict=True)
             # An agent that has lost its state does not know which roots its program must have dropped.
-            if note_of(report) != Note.VERIFIED or (report.unchecked and self._goal.step is RevocationStep.WITHDRAW):
-                self._unverified.append((holding.holder, finding_of(holding, process, _unverified(process, report))))
-                return
+            if note_of(report) != Note.VERIFIED or (report.unchecked and self._goal.step is RevocationStep.WITHDRAW)
+        ]
+        if unverified:
+            self._unverified.append((holding.holder, min(unverified, key=lambda each: each.reason in USUAL)))
+            return
         evidence.verified += 1
         if not any(process.is_away or process.last_failure for process in processes):
             evidence.checked.append(finding_of(holding, processes[0], Reason.VERIFIED))

@@ -52,7 +52,7 @@ class Processes:
         self._calls = CallsWithoutToken()
         self.is_fleeting = False  # only a recent report shows that some process is connected
         self._called_at = dict[str, float]()  # the latest contact with any token, by reporter
-        self._connected = set[tuple[str, str]]()  # place and reporter of the agents that are no hosts
+        self._connected = dict[tuple[str, str], Holder]()  # an owner of each connected agent, by place and reporter
         self._orders = dict[tuple[str, Holder, str], float]()  # the latest, by service and process
 
     def add(self, record: ContactRecord) -> None:
@@ -63,8 +63,8 @@ class Processes:
         else:
             self._calls.add_agent(caller, record.reporter, last_seen)
             self.seen.add(record, caller, last_seen)
-            if last_seen.presence is Presence.CONNECTED and caller.place and not caller.host_id:
-                self._connected.add((caller.place, record.reporter))
+            if last_seen.presence is Presence.CONNECTED and not caller.host_id:
+                self._connected[caller.place, record.reporter] = caller.owner
             if caller.kind is Kind.TOKEN:
                 self._called_at[record.reporter] = max(last_seen.called_at, self._called_at.get(record.reporter, 0))
 
@@ -98,7 +98,7 @@ class Processes:
             process = self._of_report(holder, leaf, report, is_latest=report is lasting[0])
             if process.id and not process.retired and self._is_replaced(report, lasting, process.last_failure):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
-            if process.is_away and not holder.keeps_secrets and (holder.place, report.reporter) in self._connected:
+            if process.is_away and not process.has_ended and self._calls_as_another(holder, report.reporter):
                 process = replace(process, has_other_token=True)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):
                 found.append(process)
@@ -231,6 +231,10 @@ class Processes:
         if process.id and obstacle != Obstacle.NO_LEAF:
             return process
         return replace(process, report=replace(report, obstacle=Reason.NO_GRANT, seen_at=self._now))
+
+    def _calls_as_another(self, holder: Holder, reporter: str) -> bool:
+        owner = self._connected.get((holder.place, reporter), holder.owner)
+        return owner != holder.owner and not holder.keeps_secrets
 
     def _is_replaced(self, report: Reported, reports: Sequence[Reported], failure: str) -> bool:
         """Return whether another process of the holder has taken over from one that is not connected.

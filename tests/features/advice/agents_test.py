@@ -191,17 +191,36 @@ async def test_a_program_that_verifies_its_clients_with_another_ca(place, look):
     assert db.confirms
 
 
-async def test_the_failing_orders_of_a_denied_service_get_no_advice_to_wait(place):
+@pytest.mark.parametrize("silence", [0, pytest.param(1200, marks=pytest.mark.slow)])
+async def test_the_failing_orders_of_a_denied_service_get_no_advice_to_wait(place, silence):
     db = await place.fleet.checked("db-1", "db")
     await place.run("caserver services deny db")
     await place.run("caserver rotate")
     db.is_running = False
     await db.report(Obstacle="NoLeaf")
+    await place.wait(silence)
 
     for command in ("holders", "hosts", "status", "doctor"):
         text = " ".join((await place.type([command])).text.split())
         assert ("its service is denied" in text, "tries again" in text) == (True, False), text
     assert (await place.run("caserver hosts read db-1")).count("Remedy:") == 1
+
+
+async def test_a_denied_service_keeps_another_failure(place):
+    await place.fleet.checked("db-1", "db", extra={"Obstacle": "WriteFailed"})
+    await place.run("caserver services deny db")
+
+    assert [holder["Reason"] for holder in (await place.fleet.survey())["Holders"]] == ["WriteFailed"]
+
+
+@pytest.mark.parametrize("reloads", [(True, False), (False, True)])
+async def test_a_holder_is_named_by_its_process_that_nothing_reloads(place, reloads):
+    db = await place.fleet.checked("db-1", "db", confirms=False, extra={"SelfReload": reloads[0]})
+    other = await place.fleet.sibling(db, "1")
+    other.extra = {"SelfReload": reloads[1]}
+    await place.wait(10)
+
+    assert names((await place.fleet.survey())["Unverified"]) == [("host db-1", "Written")]
 
 
 @pytest.mark.parametrize("reloads", [True, False])

@@ -3,7 +3,7 @@
 import pytest
 import pytest_asyncio
 
-from tests.testkit.api.acl_world import MASTER, made_token
+from tests.testkit.api.acl_world import MASTER, made_token, put
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import Holder, read
 
@@ -26,22 +26,21 @@ async def listed(fleet, group):
     return names((await fleet.survey())[group])
 
 
-async def test_an_agent_stays_a_holder_when_its_former_token_is_deleted(fleet):
+@pytest.mark.parametrize("name", ["db-1", "renamed"])
+async def test_an_agent_stays_a_holder_when_its_former_token_is_deleted(fleet, name):
     agent = await start(fleet)
-    former = agent.id
+    former, agent.name = agent.id, name
     await fleet.give_new_token(agent)
     read(await fleet.world.fetch("DELETE", f"/v1/acl/token/{former}", {"X-Consul-Token": MASTER}))
 
     await fleet.stop(agent)
 
-    assert await listed(fleet, "Blockers") == [(f"token {agent.id} on db-1", "Away")]
+    assert await listed(fleet, "Blockers") == [(f"token {agent.id} on {name}", "Away")]
 
 
-@pytest.mark.parametrize("other", [{"name": "db-2"}, {"reporter": "d" * 16}], ids=["machine", "agent"])
-async def test_another_agent_inherits_no_leaf(fleet, other):
+async def test_another_agent_inherits_no_leaf(fleet):
     agent = await start(fleet)
-    former = agent.id
-    vars(agent).update(other)
+    former, agent.reporter = agent.id, "d" * 16
     await fleet.give_new_token(agent)
 
     await fleet.pass_time(QUIET)
@@ -73,3 +72,20 @@ async def test_a_revocation_waits_for_a_stopped_container_whose_name_another_one
 
     assert await fleet.run_for(QUIET, step=5) is None
     assert names((await fleet.status())["Blockers"]) == [(f"token {first.id} on db-1", "OtherToken")]
+
+
+@pytest.mark.parametrize("has_other_token", [False, True])
+async def test_a_single_run_beside_an_agent_is_no_former_holder(fleet, has_other_token):
+    once = await start(fleet)
+    await once.report(is_last=True)
+    once.is_running = False
+    await fleet.pass_time(1)
+    token = await made_token(fleet.world, ServiceIdentities=[{"ServiceName": name} for name in ("db", "web")])
+    if not has_other_token:
+        read(await put(fleet.world, f"/v1/acl/token/{once.id}", {"ServiceIdentities": token["ServiceIdentities"]}))
+    fleet.holders.append(web := Holder(fleet.world, "web", token["SecretID"] if has_other_token else once.token))
+    await fleet.reporting(web, **AGENT | {"configured": ("web",), "run": "b" * 16})
+
+    await fleet.pass_time(QUIET)
+
+    assert [holder["IsFetchedOnce"] for holder in (await fleet.survey())["Blockers"]["Named"]] == [True]
