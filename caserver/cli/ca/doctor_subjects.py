@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from ipaddress import ip_address
 from itertools import takewhile
+from operator import attrgetter
 
 from msgspec.json import decode
 from msgspec.structs import replace
@@ -35,7 +36,7 @@ from caserver.pki.peer_requests import Chain
 from caserver.pki.post_quantum.library import own_library
 from caserver.pki.post_quantum.parameters import CLASSICAL, library_remedy
 
-_SAMPLES = 20  # further handshakes; several processes can share a port
+_SAMPLES = 20  # further handshakes at a port with several listeners
 _OTHER_SITE = "If the port serves several sites, first give the name of the service in -server-name"
 
 
@@ -123,9 +124,6 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     checks = diagnosis.check_certificate(chain, bundle, now, server_name=server_name, host=_dns_name(parsed))
     if checks[0].remedy and not server_name:  # it has shown no leaf of this mesh
         checks[0] = checks[0]._replace(remedy=f"{checks[0].remedy}. {_OTHER_SITE}")
-    checks += _check_further_answers(
-        partial(probe.shake, _server_name(parsed), own, key, is_brief=True), chain, bundle, now
-    )
     acceptance, of_own = [], []
     if was_asked:
         of_own, cause = _check_leaf(api, own, bundle, now), peer_roots.check_client_cas(bundle, request)
@@ -153,20 +151,23 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         )
     except OSError as exc:
         found = [check_connection(exc, address)]
+    found += _check_further_answers(probe, (_server_name(parsed), own, key), bundle, now)
     doubted = {each.name for each in found}
     return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
 
 
 def _check_further_answers(
-    shake: Callable[[], Handshake], first: str, bundle: TrustBundle, now: datetime
+    probe: Probe, client: tuple[str, str, Secret | None], bundle: TrustBundle, now: datetime
 ) -> list[Check]:
-    """Warn if an address shows several certificates. All other checks have then seen only one of its processes."""
-    answers = (shake().chain for _ in range(_SAMPLES))
-    if len(chains := {first, *takewhile(bool, answers)}) == 1:
+    """Warn if an address gives different answers. All other checks have then seen only one of its processes."""
+    answers = takewhile(
+        attrgetter("chain"), (probe.shake(*client, is_brief=True) for _ in range(_SAMPLES * probe.is_shared()))
+    )
+    if len(kinds := {(each.chain, each.request) for each in answers}) <= 1:
         return []
-    problem = f"the address shows {len(chains)} different certificates, so several processes answer there"
-    remedy = "if it is a load balancer, check each backend; otherwise stop the former process, which `ss -ltnp` shows at that port"
-    found = (each for chain in sorted(chains) for each in diagnosis.check_certificate(chain, bundle, now))
+    problem = "the address shows different certificates or roots, so several processes answer there"
+    remedy = "stop the former process of the service, which `ss -ltnp` shows at that port"
+    found = (each for chain, _ in sorted(kinds) for each in diagnosis.check_certificate(chain, bundle, now))
     if fault := diagnosis.present_failure([*found], now):
         return [Check("processes", f"{problem}; for one of them, {fault.result}", remedy, now)]
     return [Check("processes", problem, remedy, is_warning=True)]

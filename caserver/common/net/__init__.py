@@ -11,4 +11,5 @@ Begin with ``listening``.
 * ``proxy``: reads ``HTTPS_PROXY`` and ``NO_PROXY``. ``host_port``: writes an address.
   ``tls_errors``: the names of failed handshakes. ``dead_links``: tells a cut connection from a slow peer.
 * ``error_headers``: carry the code and values of an error. ``signs_of_life``: the interim answers of a long query.
+* ``shared_port``: whether several processes listen at a port.
 """

@@ -22,10 +22,9 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
-from itertools import takewhile
 from math import inf
-from operator import attrgetter
 from pathlib import Path
 from typing import Protocol
 
@@ -60,7 +59,7 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 # For one identity, and counted separately for the leaf of another service.
 _RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs another repair
-# Further handshakes that confirm a change, because several processes can share a port. The second number applies once
+# Further handshakes that confirm a change at a port with several listeners. The second number applies once
 # their answers have differed; otherwise one of the many looks at such a port would pass by chance.
 _SAMPLES = (8, 40)
 _ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at that port; then correct the command that reloads it"
@@ -88,6 +87,10 @@ class Prober(Protocol):
         """Make one handshake."""
         ...
 
+    def is_shared(self) -> bool:
+        """Return whether several processes may answer at the port."""
+        ...
+
 
 class _Sight(Struct, frozen=True):
     """The result of one look."""
@@ -104,6 +107,12 @@ class _Sight(Struct, frozen=True):
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
+    name: Name = None  # under which it has answered
+    refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
+
+    def shows(self, given: Given) -> bool:
+        """Return whether the program has the chain of this identity, and shows no other roots."""
+        return self.chain == given.leaf.chain and self.has_roots is not False
 
     @property
     def proof(self) -> Proof:
@@ -134,12 +143,11 @@ class Check:
         files: Sequence[Path],
         before: Check | None = None,
         former: Sequence[Given] = (),
-        may_share_port: bool = True,
     ) -> None:
         """``repeat`` runs one of the commands of the workload again; it also gets the chain that the program shows.
 
         ``files`` keep the former identities. So does ``before``, the check of this service under the former settings.
-        An owner that stores them itself gives no files, but ``former``. ``may_share_port`` is false for a pod.
+        An owner that stores them itself gives no files, but ``former``.
         """
         self._workload, self._probe, self._repeat, self._on_change = workload, probe, repeat, on_change
         self._clock, self._workers, self._files = clock, workers, files
@@ -158,7 +166,6 @@ class Check:
         self.roots: Roots | None = None
         self.proof = ONLY_WRITTEN
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
-        self._may_share_port = may_share_port
         self._is_split = False  # its answers have differed since the last good look
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else former:
@@ -247,11 +254,11 @@ class Check:
         soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
         seldom = Backoff(_FAILING, _SELDOM)
         while not self._changed.is_set():
-            seen = await self._workers.run(self._look, given, self._former, proven)
+            seen = await self._workers.run(self._look_at_all, given, self._former, proven)
             await self._save()
             if self._changed.is_set():
                 return
-            now, is_loaded = self._clock.monotonic(), seen.chain == given.leaf.chain and seen.has_roots is not False
+            now, is_loaded = self._clock.monotonic(), seen.shows(given)
             is_still_unseen = seen.unseen is not None and seen.unseen is self._unseen  # so no restart is the cause
             if is_loaded or is_still_unseen or seen.greets or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)
@@ -378,13 +385,18 @@ class Check:
         """
         leaf = given.leaf
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
+        revoked, refused = list[peer_roots.Credential](), list[x509.Certificate]()
+
+        def accepts(chain: peer_requests.Chain, key: Secret) -> bool:
+            if not (is_accepted := self._accepts(found.name, chain, key)):
+                refused.append(chain[0])
+            return is_accepted
+
         try:
             found = self._find(leaf, leaf.chain_pem, leaf.key)
             first = found.handshake
             if not first.chain:
                 return self._without_handshake(found)
-            if self._may_share_port and not proven:
-                first = self._outdated_answer(found, given, gone) or first
             chain = _served_chain(first, leaf, roots)
             presents, is_other_service = shown_instead(first, leaf)
             has_roots = peer_roots.names_roots(first.request, roots, gone, _foreign_roots(given))
@@ -394,11 +406,10 @@ class Check:
                 # The program asks for a certificate, so its answers to former leaves show which roots it has.
                 earlier = self._usable(former)
                 is_proof = is_proof or bool(peer_roots.only_below(gone, roots, earlier))
-                accepts = partial(self._accepts, found.name)
+                revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
                 if proven and proven.other_cas == other_cas:  # otherwise it has another configuration now
                     has_roots = has_roots or proven.has_roots
                 elif has_roots:  # it may trust more roots than it names, as with HAProxy's ca-verify-file
-                    revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
                     has_roots = not peer_roots.admits_any(revoked, accepts)
                 else:
                     own = _loaded(leaf.chain), leaf.key
@@ -417,27 +428,32 @@ class Check:
             presents=presents,
             is_other_service=is_other_service,
             other_cas=other_cas,
+            name=found.name,
+            refused=tuple(each for each in revoked if each[0][0] in refused),
         )
 
-    def _outdated_answer(self, found: Found, given: Given, gone: peer_requests.Chain) -> Handshake | None:
-        """Return the answer of a further process at the port that lacks an identity which the first answer has shown.
+    def _look_at_all(self, given: Given, former: Sequence[Given], proven: _Sight | None) -> _Sight:
+        """Like ``_look``, but confirm a change with further handshakes if several processes may share the port.
 
         For example, HAProxy has lost its pid file, so a reload has left the former process running. That one still admits
         an attacker in every second connection.
         """
-        leaf, roots = given.leaf, _loaded(given.bundle.roots)
-
-        def is_outdated(answer: Handshake) -> bool:
-            has_roots = peer_roots.names_roots(answer.request, roots, gone, _foreign_roots(given))
-            return _served_chain(answer, leaf, roots) != leaf.chain or has_roots is False
-
-        if is_outdated(found.handshake):
-            return None
-        shake = partial(self._probe.shake, found.name, leaf.chain_pem, leaf.key, is_brief=True)
-        answers = takewhile(attrgetter("chain"), (shake() for _ in range(_SAMPLES[self._is_split])))
-        outdated = next(filter(is_outdated, answers), None)
-        self._is_split = outdated is not None
-        return outdated
+        seen, leaf = self._look(given, former, proven), given.leaf
+        if proven or not seen.shows(given):
+            return seen
+        roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
+        with suppress(OSError):  # the program may limit the rate of connections
+            for _ in range(_SAMPLES[self._is_split] if self._probe.is_shared() else 0):
+                if not (answer := self._probe.shake(seen.name, leaf.chain_pem, leaf.key, is_brief=True)).chain:
+                    break
+                has_roots = peer_roots.names_roots(answer.request, roots, gone, _foreign_roots(given))
+                if any(self._accepts(seen.name, *each) for each in seen.refused):
+                    has_roots = False
+                if not (further := _Sight(_served_chain(answer, leaf, roots), has_roots)).shows(given):
+                    self._is_split = True
+                    return further
+        self._is_split = False
+        return seen
 
     def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:
         """Return chain and key of the former leaves that we can present. The refusal of an expired leaf proves nothing."""

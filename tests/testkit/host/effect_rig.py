@@ -34,7 +34,7 @@ class Rig:
         self.host, self.clock, self.directory = Host("web"), ManualClock(), directory
         self.clock.set_wall(time.time() // 600 * 600 - self.clock.now().timestamp())
         self.ran, self.seconds, self.leaf_in = [], 0, inf
-        self.fails = self.ignores = self.is_down = False
+        self.fails = self.ignores = self.is_down = self.shares_port = False
         self.leaf = self.bundle = None  # of the program
         self.names_roots = True
         self.error = ConnectionRefusedError("refused")  # while it is down
@@ -50,6 +50,9 @@ class Rig:
     def load(self, *, roots=True):
         self.leaf, bundle = read_files(self.workload)
         self.bundle = bundle if roots else self.bundle
+
+    def is_shared(self):
+        return self.shares_port
 
     def shake(self, *_, **__):
         if self.is_down or self.leaf is None:

@@ -117,7 +117,6 @@ class Checks:
             workers=self._workers,
             files=(),
             former=self.writer.former,
-            may_share_port=False,
         )
         with structlog.contextvars.bound_contextvars(secret=self.writer.block.title, pod=consumer.pod):
             return check, asyncio.create_task(Part(self._dependencies, "secrets", "check the pod").repeat(check.run))

@@ -50,9 +50,10 @@ class Program(Service):
             found["exec_roots_offset"] = f"{SPREAD // 2}s"
         return found
 
-    def shake(
-        self, _server_name: str, chain_pem: str = "", _key: object = None, *, waits: bool = False, **_: bool
-    ) -> Handshake:
+    def is_shared(self) -> bool:
+        return False
+
+    def shake(self, _server_name: str, chain_pem: str = "", _key: object = None, *, waits: bool = False) -> Handshake:
         """Answer a handshake of TLS 1.3, which refuses a client only after its end (port ``Prober``)."""
         block(asyncio.sleep(_HANDSHAKE))
         if (loaded := self.loaded) is None:

@@ -189,6 +189,9 @@ class _Probe:
         self._world = world
         self._address = address
 
+    def is_shared(self) -> bool:
+        return False
+
     def shake(self, _name, chain_pem: str = "", _key: object = None, *, waits: bool = False) -> Handshake:
         world = self._world
         pod = next((pod for pod in world.kubernetes.running if pod.address == self._address[0]), None)

@@ -268,7 +268,7 @@ async def test_a_program_that_asks_only_for_other_cas_is_logged_once_and_never_c
 async def test_a_former_process_that_shares_the_port_is_never_taken_for_loaded(rig, seed):
     choose, obstacles = random.Random(seed).choice, set()
     async with rig.agent(command=RELOAD, check=CHECK):
-        orphan = Rig.shake(rig)
+        orphan, rig.shares_port = Rig.shake(rig), True
         rig.shake = lambda *_, **__: choose([orphan, Rig.shake(rig)])
         with capture_logs() as logs:
             await rig.after(20, rig.rotate)
@@ -279,3 +279,14 @@ async def test_a_former_process_that_shares_the_port_is_never_taken_for_loaded(r
         assert await rig.after(5) == ("AB", "BA", True, None)
     assert obstacles == {Obstacle.NOT_LOADED}
     assert ["ss -ltnp" in line["remedy"] for line in logs if "share the port" in line["event"]] == [True]
+
+
+@pytest.mark.parametrize(("shares_port", "handshakes"), [(False, 1), (True, 9)])
+async def test_only_a_shared_port_gets_further_handshakes(rig, shares_port, handshakes):
+    rig.shares_port = shares_port
+    asked = serve_only(rig, ASKED, None)
+    async with rig.agent(command=RELOAD, check=CHECK):
+        asked.clear()
+        await rig.after(5, rig.host.renew)
+
+    assert len(asked) == handshakes

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import shutil
 import ssl
 from contextlib import asynccontextmanager
@@ -309,6 +310,19 @@ async def test_a_program_that_ends_during_a_look_has_refused_nothing(rig):
         program.dies = True
         assert await rig.after(30) == ("B", "B", False, None)
         assert (rig.report.port_closed, rig.report.verified) == (True, False)
+
+
+async def test_a_former_process_that_names_no_roots_is_found_by_the_stolen_leaf(rig):
+    program, orphan, choose = Verifier(rig), Verifier(rig), random.Random(1).choice
+    rig.shake, rig.shares_port = program.shake, True
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        program.restart()
+        rig.shake = lambda *given, **options: choose([program, orphan]).shake(*given, **options)
+
+        assert (await rig.after(120, rig.host.withdraw))[3] == Obstacle.NOT_LOADED
+        rig.shake = program.shake
+        assert await rig.after(5) == ("B", "B", True, None)
 
 
 async def test_a_restart_of_the_agent_does_not_repair_a_program_at_a_socket(rig):

@@ -1,0 +1,24 @@
+"""Finds out whether several sockets of this machine listen at one port, as SO_REUSEPORT allows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from itertools import islice, takewhile
+from pathlib import Path
+
+_TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")  # Linux lists the listening sockets first
+_LISTEN = "0A"
+
+
+def is_shared_port(port: int) -> bool:
+    """Return whether two sockets listen at the same address with this port; False if the system does not tell."""
+    addresses = [address for address in _listening() if address.endswith(f":{port:04X}")]
+    return len(addresses) > len({*addresses})
+
+
+def _listening() -> Iterator[str]:
+    for table in _TABLES:
+        with suppress(OSError), Path(table).open(encoding="ascii") as file:
+            rows = (line.split() for line in islice(file, 1, None))
+            yield from (row[1] for row in takewhile(lambda row: row[3] == _LISTEN, rows))
