@@ -110,14 +110,14 @@ class Probe:
         """Return whether several processes of this machine may answer at the port."""
         return is_shared_port(self._address[1])
 
-    def http_status(self, server_name: str, chain_pem: str, key: Secret | None) -> int | None:
+    def http_status(self, server_name: str | None, chain_pem: str, key: Secret | None) -> int | None:
         """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.
 
         The name and the identity must have passed ``shake``.
         """
         context = probing_context(chain_pem, key, is_any_signature=_has_mldsa(chain_pem))
         context.set_alpn_protocols([_HTTP])
-        name = server_name.removesuffix(".")
+        name = server_name and server_name.removesuffix(".")
         with (
             contextlib.suppress(OSError, HTTPException),
             socket.create_connection(self._address, _TIMEOUT) as plain,
@@ -125,9 +125,9 @@ class Probe:
         ):
             _despite_stale_error(connection.do_handshake)
             if connection.selected_alpn_protocol() == _HTTP:
-                client = HTTPConnection(name, self._address[1])
+                client = HTTPConnection(name or self._address[0], self._address[1])
                 client.sock = connection
-                client.request("HEAD", "/", headers={"Connection": "close", "User-Agent": "caserver doctor"})
+                client.request("HEAD", "/", headers={"Connection": "close", "User-Agent": "caserver"})
                 with client.getresponse() as response:
                     return response.status
         return None

@@ -21,7 +21,7 @@ VERIFY_CLIENTS = (
 )
 _NAME = "peer"
 _OF_TLS = frozenset({400, 495})  # statuses of nginx for an invalid certificate
-_REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
+REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
 
 
 def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
@@ -52,15 +52,15 @@ def check_by_requests(
         return _warning("not checked: the handshake accepts your certificate, but also an invalid one"), None
     if foreign < HTTPStatus.MULTIPLE_CHOICES:
         return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
-    if status == foreign in _REFUSALS and (cause := own_fault or (other_cas if status in _OF_TLS else None)):
+    if status == foreign in REFUSALS and (cause := own_fault or (other_cas if status in _OF_TLS else None)):
         return _with_cause(f"the service rejects your certificate (HTTP status {status})", cause, now), None
-    if status == foreign or foreign not in _REFUSALS:
+    if status == foreign or foreign not in REFUSALS:
         return _warning(
             f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
         ), None
     result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
     found = Check(_NAME, result)
-    if status not in _REFUSALS and status_of(()) == status:
+    if status not in REFUSALS and status_of(()) == status:
         remedy = "unless that is intended, let it require one; in nginx, set ssl_verify_client on"
         found = _warning(f"{result}, but it also admits clients without a certificate", remedy)
     return found, lambda chain: status_of(chain) == status

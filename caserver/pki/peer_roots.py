@@ -23,7 +23,15 @@ from caserver.pki.chain import OVERLAP_MIN, leads_to
 from caserver.pki.checks import Check
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.diagnosis import Root, TrustBundle
-from caserver.pki.peer_requests import VERIFY_CLIENTS, Accepts, Chain, StatusOf, check_by_requests, with_unknown_issuer
+from caserver.pki.peer_requests import (
+    REFUSALS,
+    VERIFY_CLIENTS,
+    Accepts,
+    Chain,
+    StatusOf,
+    check_by_requests,
+    with_unknown_issuer,
+)
 from caserver.pki.post_quantum.parameters import SETS, name_of_key
 from caserver.pki.post_quantum.trial import offered_schemes
 
@@ -31,7 +39,7 @@ Credential = tuple[Chain, Secret]  # with its key
 
 _NAME = "peer roots"
 _RESTART = (
-    "restart it with the present roots; if it reads them only at its start, as etcd and Mosquitto do, "
+    "restart it with the present roots, and without a copy of former ones, as in ssl_trusted_certificate; if it reads them only at its start, as etcd and Mosquitto do, "
     "set exec_roots: caserver help workload"
 )
 
@@ -141,12 +149,24 @@ def verifies_with(
     return not any(accepts(*each) for each in only_below(gone, roots, earlier))
 
 
-def admits_any(leaves: Sequence[Credential], accepts: Callable[[Chain, Secret], bool]) -> bool:
-    """Return whether a server verifies one of these leaves. A handshake that also takes a forged leaf shows nothing."""
+def admits_any(
+    leaves: Sequence[Credential],
+    accepts: Callable[[Chain, Secret], bool],
+    status_of: Callable[[Chain, Secret], int | None],
+) -> bool | None:
+    """Return whether a server verifies one of these leaves; None if it does not tell.
+
+    A handshake that also takes a forged leaf shows nothing, so the answers to requests decide then.
+    """
     if not leaves:
         return False
     chain, key = leaves[0]
-    return not accepts([with_wrong_signature(chain[0]), *chain[1:]], key) and any(accepts(*leaf) for leaf in leaves)
+    if not accepts([with_wrong_signature(chain[0]), *chain[1:]], key):
+        return any(accepts(*leaf) for leaf in leaves)
+    if (refusal := status_of([with_unknown_issuer(chain[0])], key)) not in REFUSALS:
+        return None
+    statuses = {status_of(*leaf) for leaf in leaves} - {refusal}
+    return None if statuses == {None} else bool(statuses)
 
 
 def only_below(gone: Chain, roots: Chain, leaves: Sequence[Credential]) -> list[Credential]:

@@ -47,7 +47,7 @@ from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_requests, peer_roots
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import read_all, to_pem
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.post_quantum.trial import Trial, Verdict
@@ -63,6 +63,7 @@ _RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs
 # their answers have differed; otherwise one of the many looks at such a port would pass by chance.
 _SAMPLES = (8, 40)
 _ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at that port; then correct the command that reloads it"
+_SECOND_FILE = "let its other settings for CAs, such as ssl_trusted_certificate or ca-verify-file, use roots.pem, too"
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 _REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
@@ -87,6 +88,10 @@ class Prober(Protocol):
         """Make one handshake."""
         ...
 
+    def http_status(self, server_name: Name, chain_pem: str, key: Secret | None) -> int | None:
+        """Return the status for a request; None unless the program speaks HTTP."""
+        ...
+
     def is_shared(self) -> bool:
         """Return whether several processes may answer at the port."""
         ...
@@ -107,6 +112,7 @@ class _Sight(Struct, frozen=True):
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
+    trusts_more: bool = False  # it names the given roots, but admits a leaf of a withdrawn one
     name: Name = None  # under which it has answered
     refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
 
@@ -333,6 +339,8 @@ class Check:
             log.info("the program has its identity again")
         elif self._is_split:
             log.warning("several processes share the port, and one has outdated files", remedy=_ORPHAN)
+        elif seen.trusts_more:
+            log.warning("the program still admits the leaves of a withdrawn root", remedy=_SECOND_FILE)
         elif seen.presents:
             log.warning("the address in check presents another identity", presents=seen.presents, remedy=_OTHER_PROGRAM)
         else:
@@ -392,6 +400,7 @@ class Check:
                 refused.append(chain[0])
             return is_accepted
 
+        admits: bool | None = None
         try:
             found = self._find(leaf, leaf.chain_pem, leaf.key)
             first = found.handshake
@@ -408,9 +417,12 @@ class Check:
                 is_proof = is_proof or bool(peer_roots.only_below(gone, roots, earlier))
                 revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
                 if proven and proven.other_cas == other_cas:  # otherwise it has another configuration now
-                    has_roots = has_roots or proven.has_roots
-                elif has_roots:  # it may trust more roots than it names, as with HAProxy's ca-verify-file
-                    has_roots = not peer_roots.admits_any(revoked, accepts)
+                    has_roots, is_proof = has_roots or proven.has_roots, is_proof and proven.is_proof
+                elif (
+                    has_roots
+                ):  # it may trust more roots than it names, as with ca-verify-file or ssl_trusted_certificate
+                    admits = peer_roots.admits_any(revoked, accepts, partial(self._status, found.name))
+                    has_roots, is_proof = not admits, is_proof and admits is not None
                 else:
                     own = _loaded(leaf.chain), leaf.key
                     has_roots = peer_roots.verifies_with(roots, gone, own, earlier, accepts)
@@ -428,6 +440,7 @@ class Check:
             presents=presents,
             is_other_service=is_other_service,
             other_cas=other_cas,
+            trusts_more=bool(admits),
             name=found.name,
             refused=tuple(each for each in revoked if each[0][0] in refused),
         )
@@ -461,9 +474,12 @@ class Check:
         leaves = (given.leaf for given in former if given.leaf.not_after > now)
         return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if can_sign_with(leaf.key)]
 
+    def _status(self, server_name: Name, chain: peer_requests.Chain, key: Secret) -> int | None:
+        return self._probe.http_status(server_name, "".join(map(to_pem, chain)), key)
+
     def _accepts(self, server_name: Name, chain: peer_requests.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
-        pem = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain)
+        pem = "".join(map(to_pem, chain))
         for _ in range(2):  # a program that ends just now hangs up like a program that refuses us, but only once
             handshake = self._probe.shake(server_name, pem, key, waits=True)
             if handshake.error is not None and not handshake.chain:  # it has not seen our chain

@@ -43,7 +43,7 @@ class Reason(StrEnum):
 HANDOVER = 180  # seconds after its last report in which a running agent drops a root that a restore has lost
 
 _LOG = "the log of its agent has the error"
-_CHECK = "set check to a port of the program that asks for client certificates"
+_CHECK = "set check to a port of the program that verifies client certificates"
 _REACH = "check that its agent runs and reaches the servers"
 AWAIT = run("holders -wait", to="wait until it has moved")  # that command knows the end, and names a holder that fails
 

@@ -110,7 +110,7 @@ async def test_the_remedy_of_an_unverified_program_is_a_check(place, settings):
 
     (holder,) = (await place.fleet.survey())["Unverified"]["Named"]
 
-    assert "set check to a port of the program that asks for client certificates" in holder["Remedy"]
+    assert "set check to a port of the program that verifies client certificates" in holder["Remedy"]
     assert "doctor -tls" not in holder["Remedy"]
 
 

@@ -20,6 +20,8 @@ from caserver.host.workload.files import read_files
 from caserver.host.workload.process import Newest
 from caserver.host.workload.settings import Workload
 from caserver.host.workload.sockets import Sockets
+from caserver.pki.certificates import read_all
+from caserver.pki.chain import leads_to
 from caserver.pki.effect_report import tag_of_root
 from tests.testkit.doubles.fakes import ManualClock, settle
 from tests.testkit.doubles.identities import Host
@@ -37,6 +39,7 @@ class Rig:
         self.fails = self.ignores = self.is_down = self.shares_port = False
         self.leaf = self.bundle = None  # of the program
         self.names_roots = True
+        self.further_roots = ()  # it trusts them without naming them
         self.error = ConnectionRefusedError("refused")  # while it is down
         self.names = {}
 
@@ -50,6 +53,12 @@ class Rig:
     def load(self, *, roots=True):
         self.leaf, bundle = read_files(self.workload)
         self.bundle = bundle if roots else self.bundle
+
+    def http_status(self, _name, chain_pem, _key):
+        """Like nginx, the program verifies its clients only when they send a request."""
+        chain = read_all(chain_pem)
+        roots = [x509.load_der_x509_certificate(each) for each in (*self.bundle.roots, *self.further_roots)]
+        return 200 if any(leads_to(each, root) for each in chain for root in roots) else 400
 
     def is_shared(self):
         return self.shares_port

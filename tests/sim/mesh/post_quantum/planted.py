@@ -12,7 +12,7 @@ def _impatient(program):
     def shake(*args, **_options):
         return program.shake(*args, waits=False)
 
-    return SimpleNamespace(shake=shake, is_shared=program.is_shared)
+    return SimpleNamespace(shake=shake, is_shared=program.is_shared, http_status=lambda *_: None)
 
 
 def _always_classical(servers, services, **options):

@@ -290,3 +290,26 @@ async def test_only_a_shared_port_gets_further_handshakes(rig, shares_port, hand
         await rig.after(5, rig.host.renew)
 
     assert len(asked) == handshakes
+
+
+async def test_a_program_that_trusts_a_withdrawn_root_without_naming_it_has_not_loaded_its_files(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        rig.further_roots = rig.bundle.roots
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        with capture_logs() as logs:
+            assert (await rig.after(20, rig.host.withdraw))[3] == Obstacle.NOT_LOADED
+        rig.further_roots = ()
+
+        assert (await rig.after(5), rig.report.verified) == (("B", "B", True, None), True)
+    assert ["ssl_trusted_certificate" in line["remedy"] for line in logs if "admits" in line["event"]] == [True]
+
+
+@pytest.mark.parametrize("status", [None, 200])
+async def test_a_program_that_shows_no_refusal_is_not_verified_after_a_withdrawal(rig, status):
+    rig.http_status = lambda *_: status
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        assert rig.report.verified
+
+        assert await rig.after(100, rig.host.withdraw) == ("B", "B", True, None)
+        assert not rig.report.verified
