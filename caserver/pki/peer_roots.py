@@ -39,8 +39,8 @@ Credential = tuple[Chain, Secret]  # with its key
 
 _NAME = "peer roots"
 _RESTART = (
-    "restart it with the present roots, and without a copy of former ones, as in ssl_trusted_certificate; if it reads them only at its start, as etcd and Mosquitto do, "
-    "set exec_roots: caserver help workload"
+    "restart it with the present roots, and without a copy of former ones, as in ssl_trusted_certificate; "
+    "if it reads them only at its start, as etcd and Mosquitto do, set exec_roots: caserver help workload"
 )
 
 

@@ -418,9 +418,7 @@ class Check:
                 revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
                 if proven and proven.other_cas == other_cas:  # otherwise it has another configuration now
                     has_roots, is_proof = has_roots or proven.has_roots, is_proof and proven.is_proof
-                elif (
-                    has_roots
-                ):  # it may trust more roots than it names, as with ca-verify-file or ssl_trusted_certificate
+                elif has_roots:  # it may trust more roots than it names, as with ssl_trusted_certificate
                     admits = peer_roots.admits_any(revoked, accepts, partial(self._status, found.name))
                     has_roots, is_proof = not admits, is_proof and admits is not None
                 else:

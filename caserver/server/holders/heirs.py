@@ -19,11 +19,11 @@ def heirs(
     """
     with_leaf, without = set[tuple[str, str]](), list[tuple[str, str, Holder]]()
     for done, report in enumerate(reports, 1):
-        if not report.is_void:
-            owner = holder_of(report.holder).owner
+        owner = holder_of(report.holder).owner
+        if not (report.is_void or owner.host_id):  # a host stays one holder with each of its tokens
             if (report.service, owner) in with_leaves:
                 with_leaf.add((report.service, report.reporter))
-            elif not owner.host_id:
+            else:
                 without.append((report.service, report.reporter, owner))
         if done % AT_ONCE == 0:
             yield
