@@ -44,6 +44,7 @@ from caserver.remedies import Remedy, outside, run
 _SPARE = timedelta(minutes=10)  # a cross-signed certificate that hardly outlives a leaf may be absent by design
 _WHOLE = "services that validate the whole chain, as java-spiffe does,"
 _UNREACHED = "FormerRootsUnreached"
+_ALERTS_OF_SETTINGS = ("ILLEGAL_PARAMETER", "HANDSHAKE_FAILURE", "UNSUPPORTED_CERTIFICATE", "INSUFFICIENT_SECURITY")
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 
 
@@ -463,5 +464,10 @@ def check_acceptance(
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
     if fault := present_failure(own, now):
         return fault._replace(name="peer", result=f"{problem}, and the fault is in -cert: {fault.result}", fails_at=now)
-    remedy = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
+    remedy = (
+        "read the log of the service, and check that its settings for TLS allow the curve and key type of your leaf"
+    )
+    if not (reason := getattr(error, "reason", None) or "").endswith(_ALERTS_OF_SETTINGS):
+        stale = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
+        remedy = stale if reason.endswith("UNKNOWN_CA") else f"read the log of the service; {stale}"
     return Check("peer", problem, cause.remedy if cause else remedy, now)

@@ -17,7 +17,7 @@ Accepts = Callable[[Chain], bool]
 StatusOf = Callable[[Chain], int | None]  # of an HTTP request with this chain, or with none; None without an answer
 
 VERIFY_CLIENTS = (
-    "check in its settings that it verifies its clients with the present roots and without a CRL, and read its log"
+    "read its log, and check that it verifies its clients with the present roots, and without a CRL or OCSP"
 )
 _NAME = "peer"
 _OF_TLS = frozenset({400, 495})  # statuses of nginx for an invalid certificate
@@ -59,7 +59,7 @@ def check_by_requests(
             f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
         ), None
     result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
-    found = Check(_NAME, result)
+    found = Check(_NAME, result + ("; its access rules may refuse your service" if status in REFUSALS else ""))
     if status not in REFUSALS and status_of(()) == status:
         remedy = "unless that is intended, let it require one; in nginx, set ssl_verify_client on"
         found = _warning(f"{result}, but it also admits clients without a certificate", remedy)
