@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import re
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import lru_cache
 from ipaddress import ip_address
@@ -180,6 +180,11 @@ def certificates_fault(text: str) -> str | None:
 def to_pem(certificate: x509.Certificate) -> str:
     """Encode a certificate as PEM with a final newline."""
     return certificate.public_bytes(Encoding.PEM).decode()
+
+
+def all_to_pem(certificates: Iterable[x509.Certificate]) -> str:
+    """Encode certificates as one text, in their order."""
+    return "".join(map(to_pem, certificates))
 
 
 def extension[Extension: x509.ExtensionType](certificate: x509.Certificate, kind: type[Extension]) -> Extension | None:

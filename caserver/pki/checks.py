@@ -84,6 +84,11 @@ def as_documents(checks: Iterable[Check]) -> list[CheckDocument]:
     ]
 
 
+def fault_of_own_leaf(problem: str, fault: Check, now: datetime) -> Check:
+    """Return the failure of a connection to a peer, with the remedy for a fault in the leaf that we have presented."""
+    return fault._replace(name="peer", result=f"{problem}, and the fault is in -cert: {fault.result}", fails_at=now)
+
+
 def check_clock(here: datetime, server: datetime) -> Check:
     """Compare the clock of this machine with that of the CA."""
     skew = here - server

@@ -27,7 +27,7 @@ from caserver.pki import keys
 from caserver.pki.carried_path import certifies, in_one_path
 from caserver.pki.certificates import extension, key_id, load_certificate, public_key_der, uri_sans
 from caserver.pki.chain import OVERLAP_MIN, leads_to, same_authority, time_fault, unexpired
-from caserver.pki.checks import Check, check_service_names
+from caserver.pki.checks import Check, check_service_names, fault_of_own_leaf
 from caserver.pki.csr import read_csr
 from caserver.pki.csr_names import require_within
 from caserver.pki.dns_names import dns_names
@@ -463,7 +463,7 @@ def check_acceptance(
         return Check("peer", f"{address} accepts your certificate")
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
     if fault := present_failure(own, now):
-        return fault._replace(name="peer", result=f"{problem}, and the fault is in -cert: {fault.result}", fails_at=now)
+        return fault_of_own_leaf(problem, fault, now)
     remedy = (
         "read the log of the service, and check that its settings for TLS allow the curve and key type of your leaf"
     )

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from caserver.pki.checks import Check
+from caserver.pki.checks import Check, fault_of_own_leaf
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 Accepts = Callable[[Chain], bool]
@@ -48,12 +48,15 @@ def check_by_requests(
     status = None if foreign is None else status_of(own)
     if foreign is None or status is None:
         if own_fault:
-            return _with_cause("it is unknown whether the service admits your certificate", own_fault, now), None
+            return fault_of_own_leaf("it is unknown whether the service admits your certificate", own_fault, now), None
         return _warning("not checked: the handshake accepts your certificate, but also an invalid one"), None
     if foreign < HTTPStatus.MULTIPLE_CHOICES:
         return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
-    if status == foreign in REFUSALS and (cause := own_fault or (other_cas if status in _OF_TLS else None)):
-        return _with_cause(f"the service rejects your certificate (HTTP status {status})", cause, now), None
+    rejection = f"the service rejects your certificate (HTTP status {status})"
+    if own_fault and status == foreign in REFUSALS:
+        return fault_of_own_leaf(rejection, own_fault, now), None
+    if other_cas and status == foreign in _OF_TLS:
+        return Check(_NAME, rejection, other_cas.remedy, now), None
     if status == foreign or foreign not in REFUSALS:
         return _warning(
             f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
@@ -68,8 +71,3 @@ def check_by_requests(
 
 def _warning(problem: str, remedy: str = VERIFY_CLIENTS) -> Check:
     return Check(_NAME, problem, remedy, is_warning=True)
-
-
-def _with_cause(problem: str, cause: Check, now: datetime) -> Check:
-    where = "" if cause.is_warning else f", and the fault is in -cert: {cause.result}"
-    return cause._replace(name=_NAME, result=problem + where, fails_at=now, is_warning=False)

@@ -29,7 +29,7 @@ from caserver.common.text.fields import Secret
 from caserver.health.cluster import subjects_of
 from caserver.health.judgement import Judgement
 from caserver.pki import diagnosis, peer_roots
-from caserver.pki.certificates import to_pem
+from caserver.pki.certificates import all_to_pem
 from caserver.pki.checks import Check
 from caserver.pki.diagnosis import TrustBundle, check_connection, has_mldsa_key
 from caserver.pki.peer_requests import Chain
@@ -130,13 +130,13 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         acceptance = [diagnosis.check_acceptance(error, address, now, of_own, cause)]
 
     def accepts(other: Chain) -> bool:
-        again, _, refusal = _connect(parsed, probe, _as_pem(other), key)
+        again, _, refusal = _connect(parsed, probe, all_to_pem(other), key)
         if refusal is not None and not again:  # it has not seen our chain
             raise refusal
         return refusal is None
 
     def http_status(other: Chain) -> int | None:
-        return probe.http_status(_server_name(parsed), _as_pem(other), key if other else None)
+        return probe.http_status(_server_name(parsed), all_to_pem(other), key if other else None)
 
     try:
         found = peer_roots.check_peer_roots(
@@ -171,10 +171,6 @@ def _check_further_answers(
     if fault := diagnosis.present_failure([*found], now):
         return [Check("processes", f"{problem}; for one of them, {fault.result}", remedy, now)]
     return [Check("processes", problem, remedy, is_warning=True)]
-
-
-def _as_pem(chain: Chain) -> str:
-    return "".join(map(to_pem, chain))
 
 
 def _check_acceptance_by_partner(error: OSError | None, address: str, now: datetime) -> Check:

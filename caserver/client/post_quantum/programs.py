@@ -17,7 +17,7 @@ from cryptography import x509
 
 from caserver.client.probe import Handshake, UnusableIdentity
 from caserver.common.text.fields import Secret
-from caserver.pki.certificates import read_all, read_first, to_pem, uri_sans
+from caserver.pki.certificates import all_to_pem, read_all, read_first, uri_sans
 from caserver.pki.peer_roots import with_wrong_signature
 from caserver.pki.post_quantum.parameters import SETS
 from caserver.pki.post_quantum.trial import Trial, TrialLeaf, Verdict, offered_schemes
@@ -56,7 +56,7 @@ def _verdict(shake: Shake, root: str, leaf: TrialLeaf, control: Handshake) -> Ve
     if SETS[root].scheme in offered_schemes(control.request, for_certificates=True):
         return Verdict.ACCEPTS
     first, *rest = read_all(leaf.chain)
-    forged = TrialLeaf(leaf.key_type, "".join(map(to_pem, (with_wrong_signature(first), *rest))), leaf.key)
+    forged = TrialLeaf(leaf.key_type, all_to_pem((with_wrong_signature(first), *rest)), leaf.key)
     if (objection := _answer(_shaken(shake, forged))) == answer:
         return Verdict.NOT_OFFERED
     if answer:

@@ -47,7 +47,7 @@ from caserver.host.workload.commands import RETRY
 from caserver.host.workload.given import Address, Given, last_of_each_root, read_given, read_worked_at, write_given
 from caserver.host.workload.settings import Workload
 from caserver.pki import peer_requests, peer_roots
-from caserver.pki.certificates import read_all, to_pem
+from caserver.pki.certificates import all_to_pem, read_all
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.post_quantum.trial import Trial, Verdict
@@ -473,11 +473,11 @@ class Check:
         return [(_loaded(leaf.chain), leaf.key) for leaf in leaves if can_sign_with(leaf.key)]
 
     def _status(self, server_name: Name, chain: peer_requests.Chain, key: Secret) -> int | None:
-        return self._probe.http_status(server_name, "".join(map(to_pem, chain)), key)
+        return self._probe.http_status(server_name, all_to_pem(chain), key)
 
     def _accepts(self, server_name: Name, chain: peer_requests.Chain, key: Secret) -> bool:
         """Return whether the program accepts a client with this chain; OSError if it cannot be asked."""
-        pem = "".join(map(to_pem, chain))
+        pem = all_to_pem(chain)
         for _ in range(2):  # a program that ends just now hangs up like a program that refuses us, but only once
             handshake = self._probe.shake(server_name, pem, key, waits=True)
             if handshake.error is not None and not handshake.chain:  # it has not seen our chain

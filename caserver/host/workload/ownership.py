@@ -21,7 +21,7 @@ from caserver.common.file_types import is_dir
 from caserver.common.files import read_regular
 from caserver.common.key_types import MLDSAPrivateKey
 from caserver.common.text.fields import Secret
-from caserver.pki.certificates import read_all
+from caserver.pki.certificates import all_to_pem, read_all
 from caserver.pki.keys import load_private_key
 
 CERT, KEY, ROOTS, COMBINED = "cert.pem", "key.pem", "roots.pem", "combined.pem"
@@ -93,7 +93,7 @@ def _proven(texts: Mapping[str, bytes], bundles: Sequence[TrustBundle]) -> set[s
 
 
 def _is_issued(data: bytes, texts: Mapping[str, bytes], bundles: Sequence[TrustBundle]) -> bool:
-    chain = "".join(each.public_bytes(Encoding.PEM).decode() for each in chain_in(data))
+    chain = all_to_pem(chain_in(data))
     for key in (texts.get(KEY, b""), texts.get(COMBINED, b""), data) if chain else ():
         with suppress(ValueError):
             leaf = read_leaf(chain, Secret(key.decode("ascii")))

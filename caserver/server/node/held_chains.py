@@ -9,7 +9,7 @@ from functools import lru_cache
 
 from msgspec.structs import replace
 
-from caserver.pki.certificates import load_certificate, read_all, to_pem
+from caserver.pki.certificates import all_to_pem, load_certificate, read_all
 from caserver.pki.one_path import Offered, one_path
 from caserver.server.operations.ca import IssuedLeaf
 from caserver.server.state.stored.model import CAState
@@ -70,4 +70,4 @@ def _after_leaf(chain_pem: str, state: CAState, outlives: int) -> str:
     served = Offered(load_certificate(pem) for root in state.roots for pem in offered(state, root))
     usable = [each for each in chain if each in served and each.not_valid_after_utc.timestamp() > outlives]
     path = one_path(chain, [load_certificate(root.pem) for root in state.roots], usable)
-    return after_leaf(chain_pem) if path in ((), chain) else "".join(map(to_pem, path[1:]))
+    return after_leaf(chain_pem) if path in ((), chain) else all_to_pem(path[1:])

@@ -6,7 +6,7 @@ next leaf. So it gets no certificate that is known to become invalid before that
 
 from __future__ import annotations
 
-from caserver.pki.certificates import load_certificate, read_all, to_pem
+from caserver.pki.certificates import all_to_pem, load_certificate, read_all
 from caserver.pki.chain import leads_to
 from caserver.pki.one_path import one_path
 from caserver.server.authority.rotation.cross_signers import compromised_roots
@@ -38,4 +38,4 @@ class PodChains:
         lasting = [each for each in chain if each.not_valid_after_utc >= chain[0].not_valid_after_utc]
         path = one_path(chain, [*roots.values()], lasting) or chain
         anchor = next((name for name, root in roots.items() if leads_to(path[-1], root)), leaf.root_id)
-        return "".join(map(to_pem, path[1:])), anchor
+        return all_to_pem(path[1:]), anchor
