@@ -14,7 +14,7 @@ from http.client import HTTPConnection, HTTPException
 from msgspec import Struct
 
 from caserver.common.environment import SystemClock
-from caserver.common.net.shared_port import is_shared_port
+from caserver.common.net.shared_port import is_local, is_shared_port
 from caserver.common.net.tls_errors import NOT_TLS, GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
@@ -108,7 +108,8 @@ class Probe:
 
     def is_shared(self) -> bool:
         """Return whether several processes of this machine may answer at the port."""
-        return is_shared_port(self._address[1])
+        host, port = self._address
+        return is_shared_port(port) and is_local(host)
 
     def http_status(self, server_name: str | None, chain_pem: str, key: Secret | None) -> int | None:
         """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.

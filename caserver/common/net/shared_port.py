@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice, takewhile
@@ -15,6 +16,16 @@ def is_shared_port(port: int) -> bool:
     """Return whether two sockets listen at the same address with this port; False if the system does not tell."""
     addresses = [address for address in _listening() if address.endswith(f":{port:04X}")]
     return len(addresses) > len({*addresses})
+
+
+def is_local(host: str) -> bool:
+    """Return whether a name or an address belongs to this machine. It sends nothing there."""
+    with suppress(OSError):
+        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with suppress(OSError), socket.socket(family, kind) as trial:
+                trial.bind(address)
+                return True
+    return False
 
 
 def _listening() -> Iterator[str]:

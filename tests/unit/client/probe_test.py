@@ -177,3 +177,12 @@ def test_only_a_server_that_agrees_to_http_gets_a_request(tmp_path, protocols, r
         assert ended.wait(30)
 
     assert [each.startswith(b"HEAD / HTTP/1.1\r\nHost: web:") for each in received if each] == [True] * bool(protocols)
+
+
+def test_listeners_of_this_machine_say_nothing_about_another_machine():
+    with socket.create_server(("127.0.0.1", 0), reuse_port=True) as first:
+        address = first.getsockname()
+        with socket.create_server(address, reuse_port=True):
+            assert Probe(address).is_shared()
+            assert Probe(("localhost", address[1])).is_shared()
+            assert not Probe(("192.0.2.1", address[1])).is_shared()  # it sends nothing there
