@@ -164,8 +164,7 @@ def write_files(
                 first = _roots_change(top).partition(" ")[0][: len(version)] or version
                 _link(top, _ROOTS_CHANGED, f"{first} {version}")  # before the files, so that a crash cannot lose it
             _link(top, _REVISION, revision or "-")  # after a crash, the files must not look older than they are
-            with contextlib.suppress(FileNotFoundError):  # the service may have read damaged files
-                os.unlink(_APPLIED, dir_fd=top)
+            _unlink(top, _APPLIED)  # the service may have read damaged files
             with contextlib.suppress(FileNotFoundError):
                 _remove_version(top, version, password, (bundle, *foreign))
             os.rename(_DRAFT, version, src_dir_fd=top, dst_dir_fd=top)
@@ -385,10 +384,19 @@ def _target(top: int, name: str) -> str:
 def _link(top: int, name: str, target: str) -> None:
     """Let a link lead to ``target``; one rename replaces whatever has this name."""
     draft = f"{_LINK}-{name}"  # a command may end while another thread writes files
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(draft, dir_fd=top)
+    _unlink(top, draft)
     os.symlink(target, draft, dir_fd=top)
     os.rename(draft, name, src_dir_fd=top, dst_dir_fd=top)
+
+
+def _unlink(top: int, name: str) -> None:
+    """Remove a link of the agent. A copy that has followed the links has a directory in its place."""
+    try:
+        os.unlink(name, dir_fd=top)
+    except FileNotFoundError:
+        pass
+    except IsADirectoryError:
+        _free(top, name)
 
 
 def _no_directory(parent: int, name: str, *, is_safe: bool) -> OSError:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import os
 import shutil
 import ssl
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -194,3 +195,17 @@ def test_services_create_their_common_parent_at_the_same_time(tmp_path: Path, ho
         for number in range(30):
             services = [Workload("web", directory=tmp_path / f"{number}/{each}") for each in range(8)]
             assert all(pool.map(lambda web: write(web, host).exists(), services))
+
+
+def test_a_copy_that_has_followed_the_links_is_repaired(web: Workload, host: Host, tmp_path: Path) -> None:
+    set_applied(web.directory, write(web, host).name)
+    copy = replace(web, directory=tmp_path / "restored")
+    subprocess.run(
+        ["cp", "-rL", web.directory, copy.directory], check=False
+    )  # it skips the links that only hold a value
+    host.renew("web")
+
+    version = write(copy, host).name
+    set_applied(copy.directory, version)
+
+    assert (read_files(copy), is_applied(copy.directory, version)) == (identity(host), True)
