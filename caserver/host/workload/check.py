@@ -345,7 +345,7 @@ class Check:
             log.warning("the address in check presents another identity", presents=seen.presents, remedy=_OTHER_PROGRAM)
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
-            log.warning("the program has not loaded its identity", outdated=part)
+            log.warning("the program has not loaded its identity", outdated=part, remedy=_how_to_load(self._workload))
 
     # -- in a worker thread
 
@@ -485,6 +485,16 @@ class Check:
             if not handshake.has_hung_up:
                 return handshake.error is None
         return False
+
+
+def _how_to_load(workload: Workload) -> str:
+    """Return the remedy for a program with outdated files. Only the agent knows its directory and its commands."""
+    if workload.directory is None:
+        return "read the log of the program, or restart it"
+    files = f"the files in {workload.directory}, not a copy or a version below it"
+    if workload.command or workload.roots_command or workload.self_reload:
+        return f"check that the program reads {files}; then read its log, or restart it"
+    return f"nothing reloads the program, so set exec to its reload command; it must read {files}"
 
 
 def _gone_roots(given: Given, former: Sequence[Given]) -> list[x509.Certificate]:

@@ -313,3 +313,15 @@ async def test_a_program_that_shows_no_refusal_is_not_verified_after_a_withdrawa
 
         assert await rig.after(100, rig.host.withdraw) == ("B", "B", True, None)
         assert not rig.report.verified
+
+
+@pytest.mark.parametrize("command", [(), RELOAD])
+async def test_the_log_says_when_nothing_reloads_a_program(rig, command):
+    async with rig.agent(command=command, check=CHECK):
+        rig.load()
+        await rig.after(40)
+        rig.ignores = True
+        with capture_logs() as logs:
+            assert (await rig.after(20, rig.host.renew))[3] == Obstacle.NOT_LOADED
+
+    assert ["set exec" in line["remedy"] for line in logs if "outdated" in line] == [not command]
