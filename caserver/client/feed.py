@@ -39,6 +39,7 @@ from caserver.client.model.step import (
     step,
     time_problem,
 )
+from caserver.client.refusals import is_unknown_token
 from caserver.client.reports import Reporter
 from caserver.client.servers import Servers, is_outage
 from caserver.client.signed_leaves import SignResult, read_results
@@ -214,8 +215,7 @@ class Feed:
                 last = self._servers.roots() if last is None else self._servers.roots_after(last, self._learn)
                 newest = self._learn(last)
             except ClientError as exc:
-                is_of_file = isinstance(exc.__cause__, Unreadable)  # only the operator can end this problem
-                self._note({_BUNDLE: f"{exc}; {exc.remedy}" if is_of_file else str(exc)})
+                self._note({_BUNDLE: _problem_of(exc)})
                 self._pause(backoff.next())
                 last, index = None, 0
             else:
@@ -400,7 +400,7 @@ class Feed:
                     self._servers.forbidden("service:write", service)
                 self._advance(Granted(revisions, roots.grants, self._key_types(grants)))
         except ClientError as exc:
-            self._note({_GRANTS: str(exc)})
+            self._note({_GRANTS: _problem_of(exc)})
         else:
             self._granted_to = token
             self._note({_GRANTS: ""})
@@ -436,7 +436,7 @@ class Feed:
             results = read_results(answer, len(csrs))
         except ClientError as exc:
             retry_after = exc.retry_after if isinstance(exc, UnexpectedResponse) else None
-            problems = dict.fromkeys(services, str(exc))
+            problems = dict.fromkeys(services, _problem_of(exc))
             self._failed(problems, retry_after, is_outage=is_outage(exc), causes=dict.fromkeys(services, cause_of(exc)))
             return False
         self._note({_TOKEN: ""})
@@ -549,6 +549,13 @@ class Feed:
 
     def _now(self) -> Now:
         return Now(self._clock.monotonic(), self._clock.now().timestamp())
+
+
+def _problem_of(error: ClientError) -> str:
+    """Return the text of an error, with a remedy if only the operator can end it."""
+    if is_unknown_token(error):
+        return f"{error}; the token has expired, was deleted, or belongs to another cluster; if this lasts, replace it"
+    return f"{error}; {error.remedy}" if isinstance(error.__cause__, Unreadable) else str(error)
 
 
 def _listed(services: Sequence[str]) -> str:

@@ -135,6 +135,14 @@ def test_the_refusal_of_a_whole_order_does_not_blame_the_name(ca: FakeCA, caplog
     assert caplog.messages == [f"cannot get certificates for web: Unexpected response code: 403 ({text})"]
 
 
+def test_an_unknown_token_is_explained(ca: FakeCA, caplog: pytest.LogCaptureFixture) -> None:
+    ca.refusals[SIGN] = Refusal(403, "ACL not found")
+    with feeding(ca, "web"):
+        wait_for("the warning", lambda: caplog.messages or None)
+
+    assert "403 (ACL not found); the token has expired, was deleted" in caplog.messages[0]
+
+
 def test_a_denied_service_does_not_keep_others_from_their_leaves(ca: FakeCA) -> None:
     ca.denied["old"] = "Permission denied: old is denied"
     with feeding(ca, "old", "web") as feed:
