@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 
 from caserver.common.long_work import Steps
+from caserver.pki.effect_report import PLACE_LENGTH
 from caserver.server.holders.census import AT_ONCE
 from caserver.server.holders.identity import Holder
 from caserver.server.holders.reported import Reported
@@ -20,11 +21,12 @@ def heirs(
     with_leaf, without = set[tuple[str, str]](), list[tuple[str, str, Holder]]()
     for done, report in enumerate(reports, 1):
         owner = holder_of(report.holder).owner
-        if not (report.is_void or owner.host_id):  # a host stays one holder with each of its tokens
+        place = report.reporter[:PLACE_LENGTH]  # the rest differs between a host and an agent with a token
+        if not report.is_void:
             if (report.service, owner) in with_leaves:
-                with_leaf.add((report.service, report.reporter))
-            else:
-                without.append((report.service, report.reporter, owner))
+                with_leaf.add((report.service, place))
+            elif not owner.host_id:  # a join orders new leaves
+                without.append((report.service, place, owner))
         if done % AT_ONCE == 0:
             yield
-    return {(service, owner) for service, reporter, owner in without if (service, reporter) in with_leaf}
+    return {(service, owner) for service, place, owner in without if (service, place) in with_leaf}

@@ -89,3 +89,15 @@ async def test_a_single_run_beside_an_agent_is_no_former_holder(fleet, has_other
     await fleet.pass_time(QUIET)
 
     assert [holder["IsFetchedOnce"] for holder in (await fleet.survey())["Blockers"]["Named"]] == [True]
+
+
+async def test_an_agent_that_was_a_host_blocks_the_revocation_of_that_host(fleet):
+    agent = await fleet.checked("db-1", "db", reporter="c" * 16)
+    agent.reporter = "c" * 8 + "d" * 8  # with a token, the name of its machine enters the second half
+    await fleet.give_new_token(agent)
+    await fleet.stop(agent)
+
+    await fleet.finish(host="db-1")
+
+    assert await fleet.run_for(QUIET, step=5) is None
+    assert names((await fleet.status())["Blockers"]) == [(f"token {agent.id} at 127.0.0.1", "Away")]

@@ -245,7 +245,7 @@ async def test_a_grant_alone_makes_no_holder(fleet):
     agent = await fleet.agent("web-1")
     token = (await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "web"}]))["SecretID"]
 
-    await Agent(fleet.world, "web", token, chain=agent.chain, obstacle="WriteFailed").report()
+    await Agent(fleet.world, "web", token, chain=agent.chain, obstacle="WriteFailed", reporter="f" * 16).report()
 
     assert (await fleet.survey())["Holders"] == []
 
