@@ -106,10 +106,13 @@ class Probe:
             self._is_direct = bool(found.chain)
         return found
 
-    def is_shared(self) -> bool:
-        """Return whether several processes of this machine may answer at the port."""
+    def is_shared(self, *, in_doubt: bool = False) -> bool:
+        """Return whether several processes of this machine may answer at the port.
+
+        Processes with one inherited socket, or inside a container, are invisible. ``in_doubt`` is the answer for that case.
+        """
         host, port = self._address
-        return is_shared_port(port) and is_local(host)
+        return (in_doubt or is_shared_port(port)) and is_local(host)
 
     def http_status(self, server_name: str | None, chain_pem: str, key: Secret | None) -> int | None:
         """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.

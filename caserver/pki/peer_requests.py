@@ -21,12 +21,13 @@ VERIFY_CLIENTS = (
 )
 _NAME = "peer"
 _OF_TLS = frozenset({400, 495})  # statuses of nginx for an invalid certificate
-REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
+_REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
+_BUSY = frozenset({429, 503})  # a limit of requests gives these to any client
 
 
 def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
     """Return a copy of a leaf that an attacker could make. With ``optional_no_ca``, nginx admits it, but not a damaged one."""
-    issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "unknown CA of caserver doctor")])
+    issuer = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "unknown CA for a check of caserver")])
     builder = x509.CertificateBuilder(
         issuer, leaf.subject, leaf.public_key(), 1, leaf.not_valid_before_utc, leaf.not_valid_after_utc
     )
@@ -34,6 +35,20 @@ def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
         if not isinstance(each.value, x509.AuthorityKeyIdentifier):
             builder = builder.add_extension(each.value, each.critical)
     return builder.sign(ec.derive_private_key(1, ec.SECP256R1()), hashes.SHA256())
+
+
+def admits_by_status(stolen: Sequence[int | None], *, foreign: int, own: int | None) -> bool | None:
+    """Return whether a server treats a stolen leaf like our own, and not like one of an unknown CA; None if that is unknown.
+
+    The operator chooses the status of a refusal, and a program may give the same one to everybody. So only a difference counts.
+    """
+    if foreign < HTTPStatus.MULTIPLE_CHOICES or foreign in _BUSY:
+        return None
+    others = {status for status in stolen if status != foreign}
+    if not others:
+        return None if own in {None, foreign} else False
+    known = (status for status in others if status is not None and status not in _BUSY)
+    return any(status == own or status < HTTPStatus.MULTIPLE_CHOICES for status in known) or None
 
 
 def check_by_requests(
@@ -53,17 +68,17 @@ def check_by_requests(
     if foreign < HTTPStatus.MULTIPLE_CHOICES:
         return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
     rejection = f"the service rejects your certificate (HTTP status {status})"
-    if own_fault and status == foreign in REFUSALS:
+    if own_fault and status == foreign in _REFUSALS:
         return fault_of_own_leaf(rejection, own_fault, now), None
     if other_cas and status == foreign in _OF_TLS:
         return Check(_NAME, rejection, other_cas.remedy, now), None
-    if status == foreign or foreign not in REFUSALS:
+    if status == foreign or foreign not in _REFUSALS:
         return _warning(
             f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
         ), None
     result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
-    found = Check(_NAME, result + ("; its access rules may refuse your service" if status in REFUSALS else ""))
-    if status not in REFUSALS and status_of(()) == status:
+    found = Check(_NAME, result + ("; its access rules may refuse your service" if status in _REFUSALS else ""))
+    if status not in _REFUSALS and status_of(()) == status:
         remedy = "unless that is intended, let it require one; in nginx, set ssl_verify_client on"
         found = _warning(f"{result}, but it also admits clients without a certificate", remedy)
     return found, lambda chain: status_of(chain) == status

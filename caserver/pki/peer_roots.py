@@ -24,11 +24,11 @@ from caserver.pki.checks import Check
 from caserver.pki.client_cas import USE_ROOTS, only_other_cas
 from caserver.pki.diagnosis import Root, TrustBundle
 from caserver.pki.peer_requests import (
-    REFUSALS,
     VERIFY_CLIENTS,
     Accepts,
     Chain,
     StatusOf,
+    admits_by_status,
     check_by_requests,
     with_unknown_issuer,
 )
@@ -151,22 +151,25 @@ def verifies_with(
 
 def admits_any(
     leaves: Sequence[Credential],
+    own: Credential,
     accepts: Callable[[Chain, Secret], bool],
     status_of: Callable[[Chain, Secret], int | None],
 ) -> bool | None:
     """Return whether a server verifies one of these leaves; None if it does not tell.
 
-    A handshake that also takes a forged leaf shows nothing, so the answers to requests decide then.
+    A handshake that also takes a forged leaf shows nothing, so the answers to requests decide then. ``own`` is a
+    leaf that the server must verify.
     """
     if not leaves:
         return False
     chain, key = leaves[0]
     if not accepts([with_wrong_signature(chain[0]), *chain[1:]], key):
         return any(accepts(*leaf) for leaf in leaves)
-    if (refusal := status_of([with_unknown_issuer(chain[0])], key)) not in REFUSALS:
+    foreign = status_of([with_unknown_issuer(chain[0])], key)
+    if foreign is None:
         return None
-    statuses = {status_of(*leaf) for leaf in leaves} - {refusal}
-    return None if statuses == {None} else bool(statuses)
+    stolen = [status_of(*leaf) for leaf in leaves]
+    return admits_by_status(stolen, foreign=foreign, own=status_of(*own))
 
 
 def only_below(gone: Chain, roots: Chain, leaves: Sequence[Credential]) -> list[Credential]:

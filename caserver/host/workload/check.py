@@ -1,6 +1,6 @@
 """The setting ``check``: look at the running program, because a reload may succeed and load nothing.
 
-The agent tries the DNS names of the leaf, presents that leaf, and sends no request. It compares the served chain with its own.
+The agent tries the DNS names of the leaf, and presents that leaf. It compares the served chain with its own.
 It reads the program's roots from the CA names in the request for a client certificate, which nginx, HAProxy, PostgreSQL, Envoy
 and Go send. It also tries a forged leaf, a leaf of a withdrawn root and, without those names, the present leaf; that works only if
 the program admits its own service.
@@ -12,7 +12,8 @@ unverified. Where a handshake has once worked, a declined one is a failure.
 A program that asks only for other CAs may do so on purpose. It is no obstacle either, but it confirms nothing.
 
 A check does not show that clients are admitted. nginx completes every handshake, and refuses a client only in its answer to a
-request. We send none: it would reach the application in the name of the service, and the operator chooses the status of a refusal.
+request. A request reaches the application in the name of the service, so we send ``HEAD /`` only after a withdrawal: nothing else
+shows whether such a program still admits the attacker.
 
 With ``-once``, a program that does not run is accepted, the command is repeated once, and no program is restarted twice.
 """
@@ -59,9 +60,10 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 # For one identity, and counted separately for the leaf of another service.
 _RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs another repair
-# Further handshakes that confirm a change at a port with several listeners. The second number applies once
+# Further handshakes that confirm a withdrawal, or any change at a port with several listeners. The second number applies once
 # their answers have differed; otherwise one of the many looks at such a port would pass by chance.
 _SAMPLES = (8, 40)
+_UNDECIDED_MAX = 4  # looks with requests; one answer may be slow, but some programs never give one
 _ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at that port; then correct the command that reloads it"
 _SECOND_FILE = "let its other settings for CAs, such as ssl_trusted_certificate or ca-verify-file, use roots.pem, too"
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
@@ -92,7 +94,7 @@ class Prober(Protocol):
         """Return the status for a request; None unless the program speaks HTTP."""
         ...
 
-    def is_shared(self) -> bool:
+    def is_shared(self, *, in_doubt: bool = False) -> bool:
         """Return whether several processes may answer at the port."""
         ...
 
@@ -112,7 +114,10 @@ class _Sight(Struct, frozen=True):
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
-    trusts_more: bool = False  # it names the given roots, but admits a leaf of a withdrawn one
+    trusts_more: bool | None = (
+        False  # it names the given roots, but admits a leaf of a withdrawn one; None: it has not told
+    )
+    has_revoked: bool = False  # such leaves are still valid
     name: Name = None  # under which it has answered
     refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
 
@@ -258,7 +263,7 @@ class Check:
     async def _follow(self, given: Given) -> None:
         """Look until the expectation changes."""
         soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
-        seldom = Backoff(_FAILING, _SELDOM)
+        seldom, undecided = Backoff(_FAILING, _SELDOM), 0
         while not self._changed.is_set():
             seen = await self._workers.run(self._look_at_all, given, self._former, proven)
             await self._save()
@@ -270,7 +275,9 @@ class Check:
                 self._note(given, seen, is_loaded=is_loaded)
             if is_loaded:
                 soon.reset()
-                proven, alarm_at, pause = seen, now + _ROUTINE + GRACE, _ROUTINE
+                undecided += seen.trusts_more is None
+                proven = None if seen.trusts_more is None and undecided < _UNDECIDED_MAX else seen
+                alarm_at, pause = now + _ROUTINE + GRACE, _ROUTINE
             elif seen.unseen is self._unseen is Doubt.OTHER_PROTOCOL:
                 pause = (self._after_greeting if seen.greets else seldom).next()
             else:
@@ -400,7 +407,7 @@ class Check:
                 refused.append(chain[0])
             return is_accepted
 
-        admits: bool | None = None
+        admits: bool | None = False
         try:
             found = self._find(leaf, leaf.chain_pem, leaf.key)
             first = found.handshake
@@ -416,13 +423,13 @@ class Check:
                 earlier = self._usable(former)
                 is_proof = is_proof or bool(peer_roots.only_below(gone, roots, earlier))
                 revoked = peer_roots.only_below(gone, [*roots, *_foreign_roots(given)], earlier)
+                own = _loaded(leaf.chain), leaf.key
                 if proven and proven.other_cas == other_cas:  # otherwise it has another configuration now
                     has_roots, is_proof = has_roots or proven.has_roots, is_proof and proven.is_proof
                 elif has_roots:  # it may trust more roots than it names, as with ssl_trusted_certificate
-                    admits = peer_roots.admits_any(revoked, accepts, partial(self._status, found.name))
+                    admits = peer_roots.admits_any(revoked, own, accepts, partial(self._status, found.name))
                     has_roots, is_proof = not admits, is_proof and admits is not None
                 else:
-                    own = _loaded(leaf.chain), leaf.key
                     has_roots = peer_roots.verifies_with(roots, gone, own, earlier, accepts)
         except UnusableIdentity as exc:
             problem = library_problem(leaf)
@@ -438,7 +445,8 @@ class Check:
             presents=presents,
             is_other_service=is_other_service,
             other_cas=other_cas,
-            trusts_more=bool(admits),
+            trusts_more=admits,
+            has_revoked=bool(revoked),
             name=found.name,
             refused=tuple(each for each in revoked if each[0][0] in refused),
         )
@@ -454,7 +462,7 @@ class Check:
             return seen
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
         with suppress(OSError):  # the program may limit the rate of connections
-            for _ in range(_SAMPLES[self._is_split] if self._probe.is_shared() else 0):
+            for _ in range(_SAMPLES[self._is_split] if self._probe.is_shared(in_doubt=seen.has_revoked) else 0):
                 if not (answer := self._probe.shake(seen.name, leaf.chain_pem, leaf.key, is_brief=True)).chain:
                     break
                 has_roots = peer_roots.names_roots(answer.request, roots, gone, _foreign_roots(given))

@@ -60,8 +60,8 @@ class Rig:
         roots = [x509.load_der_x509_certificate(each) for each in (*self.bundle.roots, *self.further_roots)]
         return 200 if any(leads_to(each, root) for each in chain for root in roots) else 400
 
-    def is_shared(self):
-        return self.shares_port
+    def is_shared(self, *, in_doubt=False):
+        return self.shares_port or in_doubt
 
     def shake(self, *_, **__):
         if self.is_down or self.leaf is None:

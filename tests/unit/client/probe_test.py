@@ -186,3 +186,4 @@ def test_listeners_of_this_machine_say_nothing_about_another_machine():
             assert Probe(address).is_shared()
             assert Probe(("localhost", address[1])).is_shared()
             assert not Probe(("192.0.2.1", address[1])).is_shared()  # it sends nothing there
+        assert (Probe(address).is_shared(), Probe(address).is_shared(in_doubt=True)) == (False, True)

@@ -50,7 +50,7 @@ class Program(Service):
             found["exec_roots_offset"] = f"{SPREAD // 2}s"
         return found
 
-    def is_shared(self) -> bool:
+    def is_shared(self, **_: bool) -> bool:
         return False
 
     def shake(self, _server_name: str, chain_pem: str = "", _key: object = None, *, waits: bool = False) -> Handshake:

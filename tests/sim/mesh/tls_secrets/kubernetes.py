@@ -189,7 +189,7 @@ class _Probe:
         self._world = world
         self._address = address
 
-    def is_shared(self) -> bool:
+    def is_shared(self, **_: bool) -> bool:
         return False
 
     def shake(self, _name, chain_pem: str = "", _key: object = None, *, waits: bool = False) -> Handshake:

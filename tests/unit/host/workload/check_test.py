@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import itertools
 import random
 import socket
 import ssl
@@ -325,3 +326,28 @@ async def test_the_log_says_when_nothing_reloads_a_program(rig, command):
             assert (await rig.after(20, rig.host.renew))[3] == Obstacle.NOT_LOADED
 
     assert ["set exec" in line["remedy"] for line in logs if "outdated" in line] == [not command]
+
+
+@pytest.mark.parametrize(("timeouts", "requests", "is_verified"), [(1, 4, True), (100, 4, False)])
+async def test_a_request_without_an_answer_is_repeated_a_few_times(rig, timeouts, requests, is_verified):
+    asked = []
+
+    def http_status(*request):
+        asked.append(request)
+        return Rig.http_status(rig, *request) if len(asked) > timeouts else None
+
+    rig.http_status = http_status
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        await rig.after(600, rig.host.withdraw)
+
+    assert (len(asked), rig.report.verified) == (requests, is_verified)
+
+
+async def test_a_withdrawal_finds_a_former_process_with_an_inherited_socket(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate, rig.host.shorten)
+        orphan, turns = Rig.shake(rig), itertools.count(1)
+        rig.shake = lambda *_, **__: Rig.shake(rig) if next(turns) % 4 else orphan
+
+        assert (await rig.after(20, rig.host.withdraw))[3] == Obstacle.NOT_LOADED
