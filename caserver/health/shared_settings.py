@@ -7,14 +7,29 @@ from collections.abc import Iterator
 
 from caserver.health.facts import Facts
 from caserver.health.faults import Fault
-from caserver.remedies import outside
+from caserver.remedies import Remedy, outside
 
 _CODES = {"datacenter": "DatacenterDiffers"}  # the other settings are only warnings
-_REMEDIES = {  # unless the value itself must be equal
+_UNDO = outside("put the former value back on each server whose file was changed, and restart those one at a time")
+_SPREAD = outside("give all servers the new value, and restart them one at a time")
+
+
+def _known_to_clients(preparation: str) -> Remedy:
+    """Return the remedy for a setting that hosts keep from their join. The same new value everywhere would cut them off."""
+    return _UNDO.otherwise(outside(preparation).then(_SPREAD), "only if the change is intended")
+
+
+_REMEDIES = {  # unless any equal value will do
+    "ports.https": _known_to_clients(
+        "list the new addresses beside the former ones in the setting servers of each agent, and tell your partners and admin shells"
+    ),
+    "tls.auto": _known_to_clients(
+        "give each agent and admin shell a ca_file with both the former and the new CA, and tell your partners"
+    ),
     "addresses.https": outside(
         "add each server's own address to its addresses.https, in the same quotes and after a space, and restart the changed "
         "servers one at a time"
-    )
+    ),
 }
 
 

@@ -478,7 +478,7 @@ class Authority:
         if names := not_in_force(initial, stored, names_provider=self._names_provider):
             _log.warning(
                 f"ca_config: {', '.join(names)}: this server's settings differ from the configuration in force and are "
-                "ignored; change the CA with `caserver config replace`"
+                "ignored; change the CA with `caserver config set`"
             )
 
     async def _require_connect(

@@ -143,7 +143,7 @@ async def test_the_leader_warns_of_settings_that_are_ignored(
 
     found = [each["event"] for each in lines if each["log_level"] == "warning"]
     ignored = "this server's settings differ from the configuration in force and are ignored; change the CA with"
-    assert found == ([f"ca_config: {named}: {ignored} `caserver config replace`"] if named else [])
+    assert found == ([f"ca_config: {named}: {ignored} `caserver config set`"] if named else [])
 
 
 async def test_no_root_is_created_before_leadership_is_proven() -> None:
