@@ -21,10 +21,11 @@ def _known_to_clients(preparation: str) -> Remedy:
 
 _REMEDIES = {  # unless any equal value will do
     "ports.https": _known_to_clients(
-        "list the new addresses beside the former ones in the setting servers of each agent, and tell your partners and admin shells"
+        "give each agent the setting servers with the former and the new addresses, which it needs from then on, reload the "
+        "agents, and tell your partners and admin shells"
     ),
     "tls.auto": _known_to_clients(
-        "give each agent and admin shell a ca_file with both the former and the new CA, and tell your partners"
+        "give each agent and admin shell a ca_file with both the former and the new CA, reload the agents, and tell your partners"
     ),
     "addresses.https": outside(
         "add each server's own address to its addresses.https, in the same quotes and after a space, and restart the changed "

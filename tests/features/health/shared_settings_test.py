@@ -22,6 +22,6 @@ def test_a_value_that_hosts_keep_is_spread_only_after_they_have_it(key, setting)
     undo, spread = Advice("", str(fault.remedy)).ways
     assert (undo.condition, "former value" in undo.text) == ("", True)
     assert spread.condition == "only if the change is intended"
-    assert "each agent" in spread.steps[0].text
+    assert "reload the agents" in spread.steps[0].text
     assert setting in spread.steps[0].text
     assert "new value" in spread.steps[-1].text
