@@ -60,7 +60,7 @@ _SELDOM = 300.0  # the longest pause at a program with another protocol, which l
 _DAILY = 86400.0  # the same if it greets; MariaDB blocks a host after 100 aborted connections in a row
 # For one identity, and counted separately for the leaf of another service.
 _RESTARTS_MAX = 3  # each ends the program's connections, and a wrong path needs another repair
-# Further handshakes that confirm a withdrawal, or any change at a port with several listeners. The second number applies once
+# Further handshakes that confirm new roots, or any change at a port with several listeners. The second number applies once
 # their answers have differed; otherwise one of the many looks at such a port would pass by chance.
 _SAMPLES = (8, 40)
 _UNDECIDED_MAX = 4  # looks with requests; one answer may be slow, but some programs never give one
@@ -117,7 +117,6 @@ class _Sight(Struct, frozen=True):
     trusts_more: bool | None = (
         False  # it names the given roots, but admits a leaf of a withdrawn one; None: it has not told
     )
-    has_revoked: bool = False  # such leaves are still valid
     name: Name = None  # under which it has answered
     refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
 
@@ -178,6 +177,7 @@ class Check:
         self.proof = ONLY_WRITTEN
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
         self._is_split = False  # its answers have differed since the last good look
+        self._sampled: tuple[Sequence[bytes], x509.Name] | None = None  # the roots and the issuer at that look
         self.obstacle: Obstacle | None = None
         for each in before.identities if before else former:
             self._remember(each)
@@ -446,7 +446,6 @@ class Check:
             is_other_service=is_other_service,
             other_cas=other_cas,
             trusts_more=admits,
-            has_revoked=bool(revoked),
             name=found.name,
             refused=tuple(each for each in revoked if each[0][0] in refused),
         )
@@ -461,8 +460,10 @@ class Check:
         if proven or not seen.shows(given):
             return seen
         roots, gone = _loaded(given.bundle.roots), _gone_roots(given, former)
+        authorities = given.bundle.roots, _loaded(leaf.chain)[0].issuer  # a new root may come before its leaf
+        has_new_roots = bool(former) and authorities != self._sampled
         with suppress(OSError):  # the program may limit the rate of connections
-            for _ in range(_SAMPLES[self._is_split] if self._probe.is_shared(in_doubt=seen.has_revoked) else 0):
+            for _ in range(_SAMPLES[self._is_split] if self._probe.is_shared(in_doubt=has_new_roots) else 0):
                 if not (answer := self._probe.shake(seen.name, leaf.chain_pem, leaf.key, is_brief=True)).chain:
                     break
                 has_roots = peer_roots.names_roots(answer.request, roots, gone, _foreign_roots(given))
@@ -471,7 +472,7 @@ class Check:
                 if not (further := _Sight(_served_chain(answer, leaf, roots), has_roots)).shows(given):
                     self._is_split = True
                     return further
-        self._is_split = False
+        self._is_split, self._sampled = False, authorities
         return seen
 
     def _usable(self, former: Sequence[Given]) -> list[peer_roots.Credential]:

@@ -344,10 +344,25 @@ async def test_a_request_without_an_answer_is_repeated_a_few_times(rig, timeouts
     assert (len(asked), rig.report.verified) == (requests, is_verified)
 
 
-async def test_a_withdrawal_finds_a_former_process_with_an_inherited_socket(rig):
+@pytest.mark.parametrize("step", ["rotation", "late leaf", "withdrawal"])
+async def test_a_change_of_the_roots_finds_a_former_process_with_an_inherited_socket(rig, step):
     async with rig.agent(command=RELOAD, check=CHECK):
-        await rig.after(10, rig.rotate, rig.host.shorten)
+        if step == "withdrawal":
+            await rig.after(10, rig.rotate, rig.host.shorten)
+        elif step == "late leaf":
+            await rig.after(10, rig.host.add_root)
         orphan, turns = Rig.shake(rig), itertools.count(1)
         rig.shake = lambda *_, **__: Rig.shake(rig) if next(turns) % 4 else orphan
 
-        assert (await rig.after(20, rig.host.withdraw))[3] == Obstacle.NOT_LOADED
+        change = {"rotation": rig.rotate, "late leaf": rig.host.renew, "withdrawal": rig.host.withdraw}[step]
+        assert (await rig.after(20, change))[3] == Obstacle.NOT_LOADED
+
+
+async def test_each_change_of_the_roots_is_sampled_once(rig):
+    asked = serve_only(rig, ASKED, None)
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(10, rig.rotate)
+        asked.clear()
+        await rig.after(5, rig.host.renew)
+
+    assert len(asked) == 1
