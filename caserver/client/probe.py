@@ -14,7 +14,7 @@ from http.client import HTTPConnection, HTTPException
 from msgspec import Struct
 
 from caserver.common.environment import SystemClock
-from caserver.common.net.shared_port import is_local, is_shared_port
+from caserver.common.net.shared_port import is_own_address, is_shared_port
 from caserver.common.net.tls_errors import NOT_TLS, GreetsFirst
 from caserver.common.text.fields import Secret
 from caserver.common.text.forms import certificates
@@ -112,7 +112,7 @@ class Probe:
         Processes with one inherited socket, or inside a container, are invisible. ``in_doubt`` is the answer for that case.
         """
         host, port = self._address
-        return (in_doubt or is_shared_port(port)) and is_local(host)
+        return (in_doubt or is_shared_port(port)) and is_own_address(host)
 
     def http_status(self, server_name: str | None, chain_pem: str, key: Secret | None) -> int | None:
         """Return the status for ``HEAD /``; None without an answer. Only a server that agrees to HTTP by ALPN gets the request.

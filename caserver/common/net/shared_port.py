@@ -18,7 +18,7 @@ def is_shared_port(port: int) -> bool:
     return len(addresses) > len({*addresses})
 
 
-def is_local(host: str) -> bool:
+def is_own_address(host: str) -> bool:
     """Return whether a name or an address belongs to this machine. It sends nothing there."""
     with suppress(OSError):
         for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):

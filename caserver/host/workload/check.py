@@ -114,9 +114,8 @@ class _Sight(Struct, frozen=True):
     presents: str = ""  # the identity of ``chain``, unless it is that of the service
     is_other_service: bool = False  # the address may be wrong, so endless reloads may disturb a healthy program
     other_cas: str = ""  # the CAs that it names, if none of them is ours
-    trusts_more: bool | None = (
-        False  # it names the given roots, but admits a leaf of a withdrawn one; None: it has not told
-    )
+    # It names the given roots, but admits a leaf of a withdrawn one. None if its answers do not show that.
+    trusts_more: bool | None = False
     name: Name = None  # under which it has answered
     refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
 

@@ -1,4 +1,4 @@
-"""What the statuses of a web server show about a stolen leaf."""
+"""The verdict on a stolen leaf, from the HTTP statuses of a web server."""
 
 import pytest
 

@@ -200,9 +200,8 @@ def test_services_create_their_common_parent_at_the_same_time(tmp_path: Path, ho
 def test_a_copy_that_has_followed_the_links_is_repaired(web: Workload, host: Host, tmp_path: Path) -> None:
     set_applied(web.directory, write(web, host).name)
     copy = replace(web, directory=tmp_path / "restored")
-    subprocess.run(
-        ["cp", "-rL", web.directory, copy.directory], check=False
-    )  # it skips the links that only hold a value
+    # cp exits with 1, because it skips the links that only hold a value.
+    subprocess.run(["cp", "-rL", web.directory, copy.directory], check=False)
     host.renew("web")
 
     version = write(copy, host).name
