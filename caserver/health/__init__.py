@@ -2,6 +2,7 @@
 
 * ``codes``: every finding, with its severity and its usual remedy; begin there. ``ready_codes``: its first part.
   ``faults``: how a part of a server reports one. ``quorum``: the remedies that depend on the majority.
+  ``links``: why a server that runs is not connected.
 * ``facts``: what the rules read. ``judgement``: turns it into one verdict.
   ``consequences``: the causes of findings. ``sightings``: ends the grace of a fault of unknown age.
 * ``cluster``: the rules for servers, releases and cleanups.

@@ -16,7 +16,7 @@ from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
 from caserver.health.fault_checks import DATA_LOST
-from caserver.health.quorum import other_secret, share_secret
+from caserver.health.links import LinkFault, repair_links
 from caserver.health.ready_codes import READY_CODES
 from caserver.pki.checks import Check, Severity, check_service_names
 from caserver.remedies import Remedy, outside, run, runbook
@@ -59,30 +59,33 @@ def check_servers(
     health: Health,
     now: datetime | None = None,
     for_leader: Remedy | None = None,
-    distrusted: Mapping[str, str] | None = None,
+    link_faults: Mapping[str, LinkFault] | None = None,
     reported: Sequence[Check] = (),
 ) -> list[Check]:
     """Check the servers: the answer of ``/v1/operator/autopilot/health``. Without ``now``, no fault is pending.
 
     ``for_leader`` is what a cluster without a leader needs. It replaces the remedies of single servers.
-    ``distrusted`` is as in ``Facts``. ``reported`` has the faults that the servers report.
+    ``link_faults`` is as in ``Facts``. ``reported`` has the faults that the servers report.
     """
     leader = next((each["Name"] for each in health["Servers"] if each["Leader"]), None)
     margin = tolerance(health, reported, may_fail="more may fail")
     if leader is None:
-        margin = "the CA has no leader and signs nothing"
+        margin = "without a leader, this server signs nothing"
     found = []
     for server in health["Servers"]:
         if fault := _fault_of(server, has_leader=leader is not None):
             code, text = fault
-            lasted = inf if now is None else _lasted(server, now)
             name = server["Name"]
+            link = (link_faults or {}).get(name) if server["SerfStatus"] != "alive" else None
+            lasted = inf if now is None else _lasted(server, now, runs=link is not None)
             remedy = for_leader or usual_remedy(code, name)
-            if server["SerfStatus"] != "alive" and (witness := (distrusted or {}).get(name)):
-                text = other_secret(witness)
-                remedy = for_leader or share_secret(witness, [name], has_majority=leader is not None)
+            if link:
+                text = link.text
+                remedy = for_leader or repair_links([link], has_majority=leader is not None)
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
-    return found or [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
+    if found or leader is None:  # NoLeader is a finding of its own
+        return found
+    return [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
 
 
 def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str] | None:
@@ -100,14 +103,14 @@ def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str] | No
     return None
 
 
-def _lasted(server: ServerHealth, now: datetime) -> float:
-    """Return the least age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
+def _lasted(server: ServerHealth, now: datetime, *, runs: bool) -> float:
+    """Return the least age of a server's fault in seconds: its silence, or the time that it has had to connect and catch up."""
     steady_for = (now - datetime.fromisoformat(server["StableSince"])).total_seconds()
     if server["LastContact"] == "never":
         return steady_for
     silence = go_duration(server["LastContact"])
     is_catching_up = server["SerfStatus"] == "alive" and not server["Voter"]
-    return max(silence, steady_for) if is_catching_up else silence
+    return max(silence, steady_for) if is_catching_up or runs else silence
 
 
 def check_releases(upgrade: UpgradeStatus) -> Check:

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.health.faults import Fault
+from caserver.health.links import LinkFault
 from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
@@ -103,8 +104,7 @@ class Facts:
     leader_fault: str = ""  # why the requests to a known leader have failed
     is_cut_off: bool = False  # no change of the leader can explain ``leader_fault``
     lag: str = ""  # why the state of the server that answers is outdated
-    # Servers that answer without a common cluster secret -> the server that has seen it.
-    distrusted: Mapping[str, str] = field(default_factory=dict)
+    link_faults: Mapping[str, LinkFault] = field(default_factory=dict)  # by peer, as the server that answers sees them
     health: Health | None = None
     forecast: Forecast | None = None
     notices: dict[str, int] = field(default_factory=dict)  # subject -> days within which a person must act

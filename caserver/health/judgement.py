@@ -109,7 +109,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
 def _check_servers(facts: Facts, reported: Sequence[Check]) -> list[Check]:
     if not facts.health:
         return []
-    return cluster.check_servers(facts.health, facts.now, _for_leader(facts), facts.distrusted, reported)
+    return cluster.check_servers(facts.health, facts.now, _for_leader(facts), facts.link_faults, reported)
 
 
 def _for_leader(facts: Facts) -> Remedy | None:

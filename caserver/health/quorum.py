@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from caserver.health.faults import Fault
+from caserver.health.links import LinkFault, evidence, listed, repair_links
 from caserver.remedies import Remedy, outside, run, runbook
 
 _RECOVERY = runbook("lost-majority", to="recover the cluster")
@@ -19,49 +20,31 @@ class Member(NamedTuple):
     name: str
     is_connected: bool
     lacks_vote: bool  # it is connected, and has said so; a server that is down may come back with its vote
-    is_distrusted: bool = False  # its address answers, but without a common cluster secret
+    link_fault: LinkFault | None = None  # why it is not connected, although it runs
 
 
-def other_secret(here: str) -> str:
-    """Return what a failed handshake says about a peer. It proves neither who answers, nor whose secret is wrong."""
-    return f"answers, but not with the cluster_secret of {here}"
-
-
-def share_secret(here: str, distrusted: Sequence[str], *, has_majority: bool) -> Remedy:
-    """Return the remedy for ``other_secret``. Only a server that a majority accepts may call its own secret the right one."""
-    names = _names(distrusted)
-    if has_majority:
-        step = f"copy the cluster_secret of {here} to {names} as the first secret, keep the present one behind it, and restart {names}"
-    else:
-        compared = _names(sorted([here, *distrusted]))
-        step = f"compare cluster_secret on {compared}, put the right one first and keep the other behind it, and restart that server"
-    addresses = outside(f"correct the address of {names} in the `peer` blocks")
-    return outside(step).otherwise(addresses, "if the secrets are already equal")
-
-
-def no_leader(here: str, members: Sequence[Member]) -> Fault:
-    """Return the fault of the server ``here``, which knows no leader. Only a leader gives a vote back, so lost votes stay lost."""
+def no_leader(members: Sequence[Member]) -> Fault:
+    """Return the fault of a server that knows no leader. Only a leader gives a vote back, so lost votes stay lost."""
     quorum = len(members) // 2 + 1
     down = [member.name for member in members if not member.is_connected]
     possible = sum(not member.lacks_vote for member in members)
     if possible < quorum:
-        lost = _names([member.name for member in members if member.lacks_vote])
+        lost = listed([member.name for member in members if member.lacks_vote])
         reason = f"no leader is known, and none can be elected: {lost} lost the data, so the voters are no majority"
         return Fault("NoLeader", reason, _RECOVERY if possible else runbook("restore", to="start from a backup"))
     if possible - len(down) >= quorum:
         return Fault("NoLeader", "no leader is known")
-    distrusted = [member.name for member in members if member.is_distrusted]
-    if not distrusted:
+    faults = [member.link_fault for member in members if member.link_fault]
+    if not faults:
         return Fault("NoLeader", "no leader is known", _start(down).otherwise(_RECOVERY, _for_good(down)))
-    # With the right secret, these servers may complete the majority.
-    remedy = share_secret(here, distrusted, has_majority=len(members) - len(down) >= quorum)
-    stopped = [name for name in down if name not in distrusted]
-    reason = f"no leader is known: {'each of ' * (len(distrusted) > 1)}{_names(distrusted)} {other_secret(here)}"
+    # These servers run, and may complete the majority.
+    remedy = repair_links(faults, has_majority=len(members) - len(down) >= quorum)
+    stopped = [member.name for member in members if not (member.is_connected or member.link_fault)]
     if stopped:
         remedy = _start(stopped).then(remedy)
     if possible - len(stopped) < quorum:
         remedy = remedy.otherwise(_RECOVERY, _for_good(stopped))
-    return Fault("NoLeader", reason, remedy)
+    return Fault("NoLeader", f"no leader is known: {evidence(faults)}", remedy)
 
 
 def replace_data(server: str, *, servers: int, lost: int, down: Sequence[str]) -> Remedy:
@@ -83,8 +66,4 @@ def _for_good(names: Sequence[str]) -> str:
 
 
 def _start(names: Sequence[str]) -> Remedy:
-    return outside(f"start {_names(names)}, or repair the network connection")
-
-
-def _names(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
+    return outside(f"start {listed(names)}, or repair the network connection")

@@ -120,7 +120,7 @@ class Screen:
             return "unknown"
         running = f"{sum(each['SerfStatus'] == 'alive' for each in servers)} of {len(servers)} connected"
         if (leader := next((each["Name"] for each in servers if each["Leader"]), None)) is None:
-            return f"{running}; there is no leader, so the CA signs nothing"
+            return f"{running}; this server knows no leader, so it signs nothing"
         return f"{running}, leader {leader}; {tolerance(self._seen.health, self._judgement.checks)}"
 
     def _roots(self, status: CAStatus) -> Iterator[tuple[str, str]]:

@@ -94,7 +94,7 @@ def _listing(servers: list[ListedServer], *, has_reports: bool) -> Listing:
     )
     notes, voters = [], [each for each in servers if each["Voter"]]
     if not any(each["Leader"] for each in servers):
-        notes.append("The cluster has no leader, so the CA signs nothing. This list is the view of one server.")
+        notes.append("The server that has answered knows no leader, so it signs nothing. This list is its own view.")
     elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
         notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
     unlisted = [each for each in servers if has_reports and each["Health"] == "unknown" and not each["Voter"]]

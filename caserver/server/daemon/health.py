@@ -15,7 +15,8 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.health.codes import is_in_ready, usual_remedy
 from caserver.health.faults import Fault
-from caserver.health.quorum import Member, no_leader, other_secret, share_secret
+from caserver.health.links import repair_links
+from caserver.health.quorum import Member, no_leader
 from caserver.health.ready_codes import ELECTION_GRACE
 from caserver.remedies import outside, run
 from caserver.server.api.documents import ca as documents
@@ -213,10 +214,10 @@ def _silent(leadership: Leadership) -> set[str]:
 
 def _unreachable(name: str, reason: str, leadership: Leadership) -> Fault:
     """Return the fault of a server that this leader misses."""
-    if name not in leadership.distrusted:
+    if (link := leadership.link_faults.get(name)) is None:
         return Fault("ServerUnreachable", f"{name} {reason}", usual_remedy("ServerUnreachable", name))
-    remedy = share_secret(leadership.node, [name], has_majority=True)
-    return Fault("ServerUnreachable", f"{name} {reason}: it {other_secret(leadership.node)}", remedy)
+    reason = f"{name} is not connected to the leader: it {link.text}"
+    return Fault("ServerUnreachable", reason, repair_links([link], has_majority=True))
 
 
 def _twins(leadership: Leadership) -> list[Fault]:
@@ -236,13 +237,14 @@ def _no_leader(leadership: Leadership) -> Fault:
         return Fault("NoLeader", "no leader is known")
     if twins := _twins(leadership):
         return Fault("NoLeader", f"no leader is known: {twins[0].reason}", twins[0].remedy)
-    silent = _silent(leadership)
+    faults = leadership.link_faults
+    missed = _silent(leadership).union(faults)
     peers = (
-        Member(name, is_connected and name not in silent, name in leadership.learners, name in leadership.distrusted)
+        Member(name, is_connected and name not in missed, name in leadership.learners, faults.get(name))
         for name, is_connected in leadership.peers.items()
     )
     own = Member(leadership.node, is_connected=True, lacks_vote=not leadership.is_voter)
-    return no_leader(own.name, sorted([own, *peers]))
+    return no_leader(sorted([own, *peers]))
 
 
 def _unlisted(leadership: Leadership) -> Fault:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from caserver.common.net.host_port import host_port
+from caserver.health.links import LinkKind
 from caserver.remedies import Remedy, run
 
 
@@ -41,8 +42,7 @@ class AddressBook:
         self.first_contacts = sorted(blocks.keys() - {node})
         self.wanted: Mapping[str, ServerAddress | None] = dict.fromkeys(self.first_contacts)
         self.faults: dict[str, str] = {}  # why the last attempt failed, by name
-        self.refused: set[str] = set()  # the last attempt reached a server that does not fit into this cluster
-        self.distrusted: set[str] = set()  # the last attempt got an answer, but showed no common cluster secret
+        self.link_kinds: dict[str, LinkKind] = {}  # of servers that show signs of life, but are not connected both ways
         self.twins: dict[str, tuple[str, ...]] = {}  # the addresses of two processes with one name
         self.listens = node in blocks  # other servers can connect to this one
         self.on_change: Callable[[], None] = lambda: None  # of ``wanted``
@@ -63,6 +63,10 @@ class AddressBook:
         candidates = self._candidates(name)
         return candidates[_position(candidates, self._reached.get(name), self.wanted.get(name))] if candidates else None
 
+    def claimed_by(self, name: str) -> ServerAddress | None:
+        """Return the address that a server gives itself."""
+        return self._announced.get(name) or self.of(name)
+
     def to_try(self, name: str) -> ServerAddress | None:
         """Return the address for the next attempt; None if none is known."""
         candidates = self._candidates(name)
@@ -73,15 +77,20 @@ class AddressBook:
         """Note that the server answered at ``address``."""
         self._reached[name], self._failures[name] = address, 0
         self.faults.pop(name, None)
-        self.refused.discard(name)
-        self.distrusted.discard(name)
+        self.note_link(name, None)
 
-    def failed(self, name: str, fault: str, *, is_refused: bool = False, is_distrusted: bool = False) -> None:
+    def failed(self, name: str, fault: str, kind: LinkKind | None = None) -> None:
         """Note that an attempt failed."""
         self._failures[name] = self._failures.get(name, 0) + 1
         self.faults[name] = fault
-        for names, applies in ((self.refused, is_refused), (self.distrusted, is_distrusted)):
-            (names.add if applies else names.discard)(name)
+        self.note_link(name, kind)
+
+    def note_link(self, name: str, kind: LinkKind | None) -> None:
+        """Note what the connections to a server show now."""
+        if kind is None:
+            self.link_kinds.pop(name, None)
+        else:
+            self.link_kinds[name] = kind
 
     def _candidates(self, name: str) -> list[ServerAddress]:
         announced = self._announced.get(name)

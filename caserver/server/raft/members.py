@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock
 from caserver.errors import Corrupt
+from caserver.health.links import LinkFault, LinkKind
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.raft.compaction import Compaction
 from caserver.server.raft.entries import FIRST_INDEX, Configuration, Promotion, control, control_in
@@ -31,6 +32,7 @@ from caserver.server.raft.seam import Core
 from caserver.server.raft.storage.journal import Journal
 
 REPORT_SECONDS = 1.0  # between two reports to each peer, and between two proposals to promote the same learner
+SILENT_SECONDS = 3 * REPORT_SECONDS  # after them, a connected peer has stopped reporting
 INVITED_SECONDS = 10.0  # for which the leader tries to connect to a server after a request to add it
 
 WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
@@ -225,6 +227,19 @@ class Members:
             self._send_list(peer)
         else:  # only now: the first report of a peer may arrive before the link to it is up
             view.clock_ahead = view.keys = view.committed = None
+
+    def link_fault(self, peer: str) -> LinkFault | None:
+        """Return why a peer is not connected in both directions, if the evidence shows that it runs."""
+        kind, view = self.addresses.link_kinds.get(peer), self.peers[peer]
+        is_silent = self._clock.monotonic() - max(view.heard_at, view.linked_at) > SILENT_SECONDS
+        match kind:
+            case LinkKind.INBOUND_ONLY if not is_silent:  # a peer that hangs keeps its connection, too
+                return LinkFault(kind, self._node, peer, str(self.addresses.claimed_by(peer)))
+            case LinkKind.OUTBOUND_ONLY if is_silent:  # until then, it may be about to connect
+                return LinkFault(kind, self._node, peer, str(self.addresses.of(self._node)))
+            case LinkKind.OTHER_SECRET | LinkKind.REFUSED:
+                return LinkFault(kind, self._node, peer)
+        return None
 
     def take(self, peer: str, report: ServerReport) -> bool:
         """Note the report of a peer; whether its stage or its process is another one than before."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from caserver.health.faults import Fault
-from caserver.health.quorum import other_secret, share_secret
+from caserver.health.links import LinkFault, repair_links
 from caserver.remedies import Remedy, outside, runbook
 from caserver.server.raft.entries import FIRST_INDEX
 from caserver.server.raft.members import WITH_VOTE, WITHOUT_ENTRIES, Members
@@ -24,7 +24,7 @@ _WRONG_PEERS = outside(
 )
 
 
-def obstacle(node: str, members: Members) -> Fault | None:
+def obstacle(members: Members) -> Fault | None:
     """Return the reason with the remedy; None in a cluster that is not new."""
     if members.stage is Stage.LEARNER:
         if not _nobody_has_entries(members):
@@ -35,8 +35,8 @@ def obstacle(node: str, members: Members) -> Fault | None:
         return None
     views = {peer: members.peers[peer] for peer in members.others}
     missing = {peer: _shown(members, peer) for peer, view in views.items() if view.stage not in needed}
-    if distrusted := [peer for peer in missing if peer in members.addresses.distrusted]:
-        return _without_common_secret(node, members, missing, distrusted)
+    if faults := {peer: fault for peer in views if (fault := members.link_fault(peer))}:
+        return _with_link_faults(members, missing, faults)
     if not _has_import(members):
         return Fault("NotFounded", _NOT_FORMED + _listed(missing), _start(missing)) if missing else None
     index, latest = max(((view.snapshot_index, peer) for peer, view in views.items()), default=(0, ""))
@@ -45,14 +45,14 @@ def obstacle(node: str, members: Members) -> Fault | None:
     return _not_resumed(missing) if missing else None
 
 
-def _without_common_secret(node: str, members: Members, missing: dict[str, str], distrusted: list[str]) -> Fault:
-    """The ``distrusted`` servers run, so only the other missing ones must be started."""
+def _with_link_faults(members: Members, missing: dict[str, str], faults: dict[str, LinkFault]) -> Fault:
+    """The servers with ``faults`` run, so only the other missing ones must be started."""
     heading, how = (_NOT_RESUMED, _SAME_STATE) if _has_import(members) else (_NOT_FORMED, _AS_NEW)
     connected = 1 + sum(members.peers[peer].linked for peer in members.others)
-    remedy = share_secret(node, distrusted, has_majority=2 * connected > len(members.servers))
-    if others := {peer: why for peer, why in missing.items() if peer not in distrusted}:
+    remedy = repair_links([*faults.values()], has_majority=2 * connected > len(members.servers))
+    if others := {peer: why for peer, why in missing.items() if peer not in faults}:
         remedy = _start(others, how).then(remedy)
-    reasons = missing | dict.fromkeys(distrusted, f"it {other_secret(node)}")
+    reasons = missing | {peer: f"it {fault.text}" for peer, fault in faults.items()}
     return Fault("NotFounded", heading + _listed(reasons), remedy)
 
 
@@ -85,8 +85,6 @@ def _nobody_has_entries(members: Members) -> bool:
 
 def _shown(members: Members, peer: str) -> str:
     stage = members.peers[peer].stage
-    if peer in members.addresses.refused:
-        return "a server answers there, but is refused; the log says why"
     if stage is Stage.UNKNOWN:
         return "not heard since this server started"
     if stage is Stage.LEARNER and _nobody_has_entries(members) and not _has_import(members):

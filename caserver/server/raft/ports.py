@@ -14,6 +14,7 @@ from typing import Annotated, Protocol
 import msgspec
 
 from caserver.health.faults import Fault
+from caserver.health.links import LinkFault
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
 
@@ -145,8 +146,7 @@ class Leadership:
     learners: frozenset[str] = field(
         default=frozenset(), compare=False
     )  # connected peers that say that they have no vote
-    # Listed peers at whose address a program answers without a common cluster secret.
-    distrusted: frozenset[str] = field(default=frozenset(), compare=False)
+    link_faults: Mapping[str, LinkFault] = field(default_factory=dict, compare=False)  # of listed peers that run
     # The addresses of two processes that run under one name, also under that of this server.
     twins: Mapping[str, tuple[str, ...]] = field(default_factory=dict, compare=False)
     # Of this server, the listed ones and the connected ones, as far as they are known.

@@ -15,7 +15,7 @@ from caserver.server.raft.seam import Core
 class PeerStatus(Struct, frozen=True):
     """One peer, seen from this server."""
 
-    connected: bool
+    connected: bool  # in both directions
     voter: bool
     last_contact: float | None  # seconds since its last message; None: not heard since this server started
     steady_for: float  # seconds in the same stage, on the same link
@@ -54,7 +54,7 @@ def peer_status(core: Core, members: Members, peer: str, *, has: int, now: float
     view, match = members.peers[peer], max(has, core.match_index(peer)) if core.is_leader() else 0
     entry = core.entry(match)
     return PeerStatus(
-        connected=view.linked,
+        connected=view.linked and members.link_fault(peer) is None,
         voter=members.is_assumed_voter(peer),
         last_contact=now - view.heard_at if view.run_id else None,
         steady_for=now - max(view.since, view.linked_at),

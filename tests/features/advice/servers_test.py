@@ -272,8 +272,9 @@ async def test_a_former_server_beside_a_restored_cluster_is_named_and_no_token_i
     environ["CONSUL_HTTP_TOKEN"] = "00000000-1111-2222-3333-444444444444"  # as `init -restore` writes a new one
 
     for command in ("hosts", "status -format=json"):
-        text = wait_for("the refusal", partial(output_with, "but is refused", command.split(), environ))
-        assert f"{former.name} (a server answers there" in text
+        text = wait_for("the refusal", partial(output_with, "refuses it", command.split(), environ))
+        assert f'"refused a peer" for {former.name} in the log' in text.replace('\\"', '"')
+        assert f"start {former.name}" not in text
         assert ("no first leader yet" in text, "lost-token" in text, "free space" in text) == (True, False, False)
 
 
@@ -319,6 +320,46 @@ async def test_a_cloned_server_is_named(place, has_own_block):
     assert not clone.running
     assert operator.diary[0].count("ServerDuplicated") == 1
     assert all(node.server_address in operator.diary[0] for node in (original, clone)[: 1 + has_own_block])
+
+
+def listen_on(node, address):
+    node.config_file.write_text(json.dumps(json.loads(node.config_file.read_text()) | {"bind_addr": address}))
+
+
+def wait_for_reason(node, words):
+    wait_for(words, lambda: ((reply := node.try_get("/v1/status/ready")) and words in reply.text) or None)
+
+
+@pytest.mark.parametrize("asked", ["the leader", "the server itself"])
+async def test_a_server_that_listens_at_a_wrong_address_is_not_called_down(place, asked):
+    leader, odd = others(place)
+
+    def restart_at(address):
+        listen_on(odd, address)
+        place.restart(odd)
+
+    restart_at("127.0.0.4")
+    wait_for_reason(leader, f"runs, but {leader.name} cannot connect to it at {odd.server_address}")
+    wait_for_reason(odd, f"runs, but does not connect to {odd.name} at {odd.server_address}")
+    place.terminal = leader if asked == "the leader" else odd
+    correct = Hand("correct it, and restart that server", partial(restart_at, LOOPBACK))
+    facts = [f"bind_addr or the own `peer` block of {odd.name} has a wrong address"]
+    untrue = [r"\bstart ca", "lost-majority", "3 (of 3 )?connected;", "the CA signs nothing", "leader None"]
+
+    await Operator(place, correct, facts=facts, untrue=untrue).repair(DOCTOR)
+
+
+def test_a_new_cluster_names_the_server_that_listens_at_a_wrong_address(tmp_path):
+    with Cluster(tmp_path, ("ca1", "ca2", "ca3")) as cluster:
+        first, _, odd = cluster
+        listen_on(odd, "127.0.0.4")
+        cluster.start()
+
+        for node in (first, odd):
+            wait_for_reason(node, "); if bind_addr or the own `peer` block of ca3 has a wrong address")
+
+        cluster.kill(odd)
+        wait_for_reason(first, "start ca3")
 
 
 async def test_a_server_with_another_datacenter_is_named_before_it_leads(place):

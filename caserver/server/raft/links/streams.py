@@ -35,6 +35,7 @@ from caserver.common.backoff import Backoff
 from caserver.common.net.acceptor import Acceptor
 from caserver.common.net.dead_links import end_when_dead
 from caserver.common.net.throttle import Throttle
+from caserver.health.links import LinkKind
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import HELLO_BYTES_MAX, Hello, Membership
 from caserver.server.keys.node_identity import NodeIdentity, certified_name
@@ -79,6 +80,8 @@ class Limits(Struct, frozen=True):
 class _Refused(Exception):
     """The other end does not belong to this cluster; the text says why."""
 
+    kind = LinkKind.REFUSED
+
     def __init__(self, peer: str, reason: str) -> None:
         super().__init__(reason)
         self.peer = peer  # the name in its certificate
@@ -86,6 +89,8 @@ class _Refused(Exception):
 
 class _Distrusted(_Refused):
     """One end has rejected the certificate of the other, so not even the name of the other end is proven."""
+
+    kind = LinkKind.OTHER_SECRET
 
 
 class _Link(Struct, frozen=True, eq=False):
@@ -232,14 +237,16 @@ class Streams:
             if address is None or not (peer in addresses.wanted or peer in self._inbound):
                 self._dialled.remove(peer)
                 return
+            caller = self._inbound.get(peer)
             try:
                 link, used = await self._reach(peer, address)
             except _Refused as exc:
-                addresses.failed(peer, f"{address}: {exc}", is_refused=True, is_distrusted=isinstance(exc, _Distrusted))
+                addresses.failed(peer, f"{address}: {exc}", exc.kind)
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                addresses.failed(peer, f"{address}: {_sentence(exc)}")
+                ran_meanwhile = caller is not None and caller is self._inbound.get(peer)
+                addresses.failed(peer, f"{address}: {_sentence(exc)}", LinkKind.INBOUND_ONLY if ran_meanwhile else None)
                 self._membership.lose(peer)
             else:
                 backoff.reset()
@@ -290,6 +297,7 @@ class Streams:
     async def _hold(self, link: _Link, address: ServerAddress, *, is_detour: bool) -> None:
         """Keep an outgoing link until it ends; the other end never sends anything on it."""
         self._outbound[link.peer] = link
+        self._note_direction(link.peer)
         if is_detour:
             self.detours[link.peer] = address.host
         _log.info("connected to a peer", peer=link.peer, address=str(address))
@@ -305,11 +313,17 @@ class Streams:
         link.abort()
         if self._inbound.get(link.peer) is link:
             del self._inbound[link.peer]
+            self._note_direction(link.peer)
         if self._outbound.get(link.peer) is link:
             del self._outbound[link.peer]
+            self._note_direction(link.peer)
             self.detours.pop(link.peer, None)
             _log.info("disconnected from a peer", peer=link.peer)
             self._on_link(link.peer, False)
+
+    def _note_direction(self, peer: str) -> None:
+        is_one_way = peer in self._outbound and peer not in self._inbound
+        self._addresses.note_link(peer, LinkKind.OUTBOUND_ONLY if is_one_way else None)
 
     # -- listening
 
@@ -353,6 +367,7 @@ class Streams:
             self._authenticated(task)
         older = self._inbound.get(link.peer)
         self._inbound[link.peer] = link
+        self._note_direction(link.peer)
         self._note_origin(
             link.peer, _Origin(link.hello.process, str(link.hello.address), address), replaces=older is not None
         )
