@@ -28,6 +28,11 @@ class LinkFault(NamedTuple):
     address: str = ""  # where a connection in one direction fails
 
     @property
+    def unreached(self) -> str:
+        """The server that should listen at ``address``."""
+        return self.here if self.kind is LinkKind.OUTBOUND_ONLY else self.peer
+
+    @property
     def text(self) -> str:
         """The evidence, as the words that follow the name of the peer."""
         return {
@@ -49,8 +54,7 @@ def evidence(faults: Sequence[LinkFault]) -> str:
 def repair_links(faults: Sequence[LinkFault], *, has_majority: bool) -> Remedy:
     """Return the remedy for faults that one server has seen. ``has_majority``: most servers accept that server."""
     here = faults[0].here
-    closed = {each.peer: each.address for each in faults if each.kind is LinkKind.INBOUND_ONLY}
-    closed |= {here: each.address for each in faults if each.kind is LinkKind.OUTBOUND_ONLY}
+    closed = {each.unreached: each.address for each in faults if each.address}
     remedies = []
     if refused := [each.peer for each in faults if each.kind is LinkKind.REFUSED]:
         remedies.append(outside(f'follow the line "refused a peer" for {listed(refused)} in the log of {here}'))
