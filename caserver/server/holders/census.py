@@ -51,6 +51,8 @@ class Census(Doubts):
     holdings: list[Holding] = field(default_factory=list)  # without those that are deleted or gone
     behind: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # holder -> its leaf under a former root
     lags: dict[tuple[str, str], Lag] = field(default_factory=dict)  # of those, by service and holder
+    # The same key -> the last leaf under a former root, if the agent has a newer one that its program has not loaded.
+    loaded: dict[tuple[str, str], LeafBatch] = field(default_factory=dict)
     deleted: dict[str, dict[str, LeafBatch]] = field(default_factory=dict)  # as ``behind``; they get no new leaf
     moved_at: dict[str, int] = field(default_factory=dict)  # when its last holder came to the active root
     restored: set[str] = field(default_factory=set)  # roots that may have had new holders after the restored backup
@@ -92,9 +94,15 @@ class Census(Doubts):
         """Return how a holder in ``behind`` depends on its former root."""
         return self.lags.get((service, holder), Lag.LEAF)
 
-    def old_leaves(self, service: str, lags: Collection[Lag] = tuple(Lag)) -> list[LeafBatch]:
+    def old_leaves(self, service: str) -> list[LeafBatch]:
         """Return the leaves by which a service depends on former roots, or may depend on them."""
-        known = (leaf for name, leaf in self.behind.get(service, {}).items() if self.lag_of(service, name) in lags)
+        return [*self.behind.get(service, {}).values(), *self.unknown.get(service, {}).values()]
+
+    def old_leaves_in_use(self, service: str) -> list[LeafBatch]:
+        """Return the leaves under former roots that the programs of a service present, or may present."""
+        behind = self.behind.get(service, {})
+        names = (name for name in behind if self.lag_of(service, name) is Lag.LEAF)
+        known = (self.loaded.get((service, name), behind[name]) for name in names)
         return [*known, *self.unknown.get(service, {}).values()]
 
     def deleted_under(self, root_ids: Iterable[str]) -> set[Holder]:

@@ -96,6 +96,7 @@ class _Count:
         self._holders: dict[str, Holder] = {}  # results of ``_merged``
         self._accounted = Counter[tuple[int, str]]()  # leaves with complete receipts, by batch and service
         self._latest = dict[_Key, Receipt]()
+        self._got_old = dict[_Key, Receipt]()  # the same under former roots
         self._ordered = list[Receipt]()  # all held leaves that are not from a cache
         self._arrived = dict[_Key, float]()  # first receipt under the active root
         self._recorded = dict[_Key, Receipt]()  # the latest leaf that only the ledger knows
@@ -123,6 +124,8 @@ class _Count:
             is_over = each.not_after <= self._now and each.root_id != active  # an earlier leaf may live longer
             if each.is_held and not (is_over or isinstance(each, PodReceipt)) and each.at >= latest.get(key, each).at:
                 latest[key] = each
+            if each.is_held and not is_over and each.root_id != active:
+                self._got_old[key] = max(each, self._got_old.get(key, each), key=attrgetter("at"))
             if each.is_held and not each.cache:
                 self._ordered.append(each)
             if each.is_held and each.root_id == active:
@@ -466,6 +469,9 @@ class _Count:
             census.behind.setdefault(holding.service, {})[holding.name] = old
             if census.lags.get(name := (holding.service, holding.name)) is not Lag.LEAF:  # two may share a name
                 census.lags[name] = self._lag(holding)
+            former = self._got_old.get(key) or self._recorded_old.get(key)
+            if former and former.root_id == old.root_id != leaf.root_id:
+                census.loaded[name] = former.batch
         elif holding.reports or holding.has_receipt:
             at = max([int(self._arrived.get(key, leaf.first_at)), *(each.moved_at for each in holding.reports)])
             census.moved_at[holding.service] = max(at, census.moved_at.get(holding.service, 0))

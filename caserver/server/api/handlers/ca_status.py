@@ -28,7 +28,7 @@ from caserver.server.api.documents.ca import Count, Document, instant
 from caserver.server.api.documents.holders import AtRisk, Failing, Straggler
 from caserver.server.api.freshness import block, fresh_state, metadata, refresh, wait_time
 from caserver.server.api.handlers.connect_ca import check_ca
-from caserver.server.holders.census import Census, Lag
+from caserver.server.holders.census import Census
 from caserver.server.holders.findings import rank_of
 from caserver.server.holders.identity import UNKNOWN
 from caserver.server.holders.progress import Progress, progress
@@ -381,7 +381,7 @@ async def get_leaves(node: NodeView, call: Call) -> Reply:
 
 def _shown(service: str, newest: LeafBatch, census: Census, root_id: str) -> LeafBatch | None:
     """Return the leaf that stands for a service; None if the service does not depend on the root that a request names."""
-    old, in_use = census.old_leaves(service), census.old_leaves(service, [Lag.LEAF]) or [newest]
+    old, in_use = census.old_leaves(service), census.old_leaves_in_use(service) or [newest]
     needed = old if root_id == _FORMER else [each for each in (*old, *in_use) if each.root_id.startswith(root_id)]
     # A program that only lacks the active root depends on a former one, but has no leaf under it.
     found = [each for each in in_use if each in needed] or in_use
