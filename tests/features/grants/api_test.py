@@ -174,6 +174,15 @@ async def test_another_service_gets_a_freed_name_after_its_last_leaf(world):
     read(await grant(world, "web", DNSNames=[DB]))
 
 
+async def test_a_name_that_the_template_still_gives_is_not_called_lost(world):
+    read(await update(world, **MESH))
+    read(await grant(world, DNSNames=["db.mesh.internal", DB]))
+    await signed(world)
+
+    assert f"clients that connect to {DB} refuse" in (await grant(world, DNSNames=[])).text
+    assert await names(world) == {"db.mesh.internal"}
+
+
 async def test_the_name_of_a_host_goes_at_once_only_to_the_same_service(world):
     path, token = await host(world, "db", "web", DNSNames=["db=n1"])
     await signed(world, token=token)

@@ -15,6 +15,7 @@ from caserver.common.text.fields import short_duration
 from caserver.common.text.quoting import last_argument
 from caserver.common.text.times import format_time
 from caserver.errors import Conflict, InvalidRequest
+from caserver.pki.dns_names import dns_names
 from caserver.pki.spiffe import check_service_name
 from caserver.remedies import run
 from caserver.server.authority.clock_guard import ClockGuard
@@ -178,6 +179,7 @@ def _warnings(
 ) -> Iterator[Note]:
     """``ends`` is when the last leaf of the service expires."""
     service = request.service
+    by_template = dns_names(service, settings_of(state).leaf_domains)
     if service in state.denied:
         yield Note(
             NoteCode.SERVICE_DENIED,
@@ -190,7 +192,7 @@ def _warnings(
             f"{service} has no live leaf; if you expected one, check the name",
             services=[service],
         )
-    elif lost := [each.name for each in former.claims if each not in grant.claims]:
+    elif lost := [each.name for each in former.claims if each not in grant.claims and each.name not in by_template]:
         yield Note(
             NoteCode.GRANTED_NAMES_LOST,
             f"clients that connect to {', '.join(lost)} refuse the new leaves; former ones are valid until {format_time(ends)}",
