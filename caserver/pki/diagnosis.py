@@ -47,6 +47,11 @@ _UNREACHED = "FormerRootsUnreached"
 _ALERTS_OF_SETTINGS = ("ILLEGAL_PARAMETER", "HANDSHAKE_FAILURE", "UNSUPPORTED_CERTIFICATE", "INSUFFICIENT_SECURITY")
 _FETCH_ROOTS = "let them fetch /v1/connect/ca/roots again, or restart them"
 
+# A leaf that is fetched by hand is never renewed.
+_USE_LEAF = (
+    "use the file cert.pem of the workload agent, or without an agent the file that `caserver cert -cert-out` writes"
+)
+
 
 class Root(Struct, frozen=True):
     """A root, as ``/v1/connect/ca/roots`` serves it. Other members are ignored."""
@@ -228,13 +233,12 @@ def check_certificate(
         given = [load_certificate(block) for block in certificates(pem)]
     except WrongForm as exc:
         problem = "there is no readable certificate in PEM" if exc.cause == NO_PEM else exc.cause
-        return [Check("leaf", problem, f"{exc.remedy}; or use the file that `caserver cert -cert-out` writes", now)]
+        return [Check("leaf", problem, f"{exc.remedy}; or {_USE_LEAF}", now)]
     except InvalidConfig:
         given = []
     leaf = next((each for each in given if not _is_ca(each)), None)
     if leaf is None:
-        problem = "there are only certificates of CAs, no leaf" if given else "there is no readable certificate in PEM"
-        return [Check("leaf", problem, "use the file that `caserver cert -cert-out` writes", now)]
+        return [Check("leaf", _why_no_leaf(given, bundle), _USE_LEAF, now)]
     checks = [_check_name(leaf, bundle, now)]
     if not checks[0].remedy:
         service = parse_service_uri(uri_sans(leaf)[0]).service
@@ -254,6 +258,16 @@ def has_mldsa_key(pem: str) -> bool:
     with suppress(ValueError, InvalidConfig):
         return any(name_of_key(public_key_der(load_certificate(each))) for each in certificates(pem)[:1])
     return False
+
+
+def _why_no_leaf(given: Sequence[x509.Certificate], bundle: TrustBundle) -> str:
+    """``openssl req -x509`` marks the self-signed certificate of a site as that of a CA."""
+    if not given:
+        return "there is no readable certificate in PEM"
+    first, problem = given[0], "there are only certificates of CAs, no leaf"
+    if first.subject != first.issuer or any(first == load_certificate(root.pem) for root in bundle.roots):
+        return problem
+    return f"{problem}: {first.subject.rfc4514_string() or 'the first'} is self-signed, and no root of this mesh"
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
