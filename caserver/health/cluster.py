@@ -289,7 +289,8 @@ def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Chec
     checks = []
     if shared := status["Shared"]:
         hosts = [host for host in status["Hosts"] if len(host.get("Machines", ())) > 1]
-        text = f"several machines use the key of {shared} of {total}{_host_names(hosts, shared)}"
+        names = _host_names(hosts, shared)
+        text = f"the key of {shared} of {total}{names} was copied, as by a clone or a restore of the machine"
         checks.append(finding("HostKeyShared", "hosts", text, _end_shared_key(hosts[0]) if hosts else None))
     if missing := status["MissingSinceRestore"]:
         checks.append(finding("HostsMissing", "hosts", f"{missing} of {total} have not logged in since the restore"))

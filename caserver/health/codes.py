@@ -259,7 +259,7 @@ CODES = READY_CODES | {
         "The signing limit would make a revocation slow.", outside("raise the setting CSRMaxPerSecond"), WARNING
     ),
     "HostKeyShared": Code(
-        "Several machines use the key of one host.",
+        "The key of a host was copied. The servers cannot tell a clone from a machine that was restored from a backup.",
         outside("join the original and each copy again, and then delete the former host").otherwise(
             runbook("stolen-host"), "if the key was stolen"
         ),

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 Row = tuple[str, object]  # label and value
 
-_SHARED = "several machines use its key"
+_SHARED = "its key was copied"
 _ABSENCES = {
     "away": "its agent is out of contact",
     "gone": "it has shut down, or was dismissed",

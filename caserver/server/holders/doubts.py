@@ -28,8 +28,8 @@ class Doubts(Struct):
         causes = {self.clones.get(each, "") for each in unknown if not root_ids or each[1] in root_ids}
         if hosts := sorted(causes - {""}):
             reasons.append(
-                f"several machines at one address use the key of host {', '.join(hosts[:_NAMED_MAX])}; "
-                "give each of them a new join string, then delete that host"
+                f"the key of host {', '.join(hosts[:_NAMED_MAX])} was copied, as by a clone or a restore of the machine, "
+                "and the copies have one address; give each machine a new join string, then delete that host"
             )
         if "" in causes:
             reasons.append(

@@ -63,7 +63,7 @@ def test_hosts_are_sorted_by_failure_and_name_and_have_their_state_in_a_word(cap
         "db      40000000  web       updating  no       web: it moves",
         "late    70000000  web       expired   -        -",
         "Web-1   50000000  web       current   no       -",
-        "web-3   60000000  web       current   no       several machines use its key",
+        "web-3   60000000  web       current   no       its key was copied",
         "web-10  20000000  web       offline   no       it has not logged in for 3h",
         "-       10000000  web       invited   -        -",
     ]

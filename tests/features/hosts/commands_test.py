@@ -82,7 +82,7 @@ async def test_a_copied_state_directory_is_reported(world, run, tmp_path):
         login = HostLogin(None, directory / "host.key", clock=world.clock)
         await asyncio.to_thread(login.send, Client(ClientSettings(address=address(world))).call)
         assert ("Same Key On:  127.0.0.1" in await run("acl host list")) is is_shared
-        assert ("several machines use the key of 1 of 1" in await run("connect ca doctor", None)) is is_shared
+        assert ("was copied, as by a clone or a restore" in await run("connect ca doctor", None)) is is_shared
 
 
 async def test_a_host_of_a_group_knows_its_own_id_and_the_servers_know_when_it_joins_again(world, tmp_path):
