@@ -50,14 +50,17 @@ class PartnerOperator(Operator):
             self.federate()
         elif self.wanted is None:
             return False
-        elif not listed or "-replace" in listed["Error"]:
-            world.counts["the list of partners names -replace"] += bool(listed)
+        elif not listed or (listed["Error"] and self._is_told_to_replace()):
+            world.counts["the health of the cluster advises -replace"] += bool(listed)
             self.add(replace=bool(listed))
         elif listed["Services"] != self.wanted:
             self.call("PUT", self.partner_path, {"Services": self.wanted})
         else:
             return False
         return True
+
+    def _is_told_to_replace(self) -> bool:
+        return any("-replace" in each["Reason"] for each in self.partner_problems("/v1/operator/autopilot/health"))
 
     def follow_ready(self) -> bool:
         return super().follow_ready() | self.federate()

@@ -76,6 +76,12 @@ def test_new_clusters_on_both_sides_bring_back_no_withdrawn_root():
     assert simulate(story(*zip(east, west, strict=True))).violation == ""
 
 
+def test_the_advice_repairs_a_partner_that_has_missed_a_change_of_the_secret():
+    report = simulate(story((None, operator.change_secret_with_force), (new_cluster(0), None)))
+
+    assert (report.violation, report.counts["the health of the cluster advises -replace"]) == ("", 1)
+
+
 @pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
