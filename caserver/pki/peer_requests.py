@@ -23,6 +23,7 @@ _NAME = "peer"
 _OF_TLS = frozenset({400, 495})  # statuses of nginx for an invalid certificate
 _REFUSALS = _OF_TLS | {401, 403}  # a program may also give these to everybody
 _BUSY = frozenset({429, 503})  # a limit of requests gives these to any client
+_NO_UPSTREAM = frozenset({502, 504})  # only an admitted client gets these
 
 
 def with_unknown_issuer(leaf: x509.Certificate) -> x509.Certificate:
@@ -42,7 +43,7 @@ def admits_by_status(stolen: Sequence[int | None], *, foreign: int, own: int | N
 
     The operator chooses the status of a refusal, and a program may give the same one to everybody. So only a difference counts.
     """
-    if foreign < HTTPStatus.MULTIPLE_CHOICES or foreign in _BUSY:
+    if foreign < HTTPStatus.MULTIPLE_CHOICES or foreign in _BUSY | _NO_UPSTREAM:
         return None
     others = {status for status in stolen if status != foreign}
     if not others:

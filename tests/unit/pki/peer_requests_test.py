@@ -18,6 +18,8 @@ from caserver.pki.peer_requests import admits_by_status
         (400, [400], None, None),
         (400, [503], 503, None),  # a limit of requests
         (503, [503], 200, None),
+        (502, [502], 200, None),  # it admits everybody, and its upstream has just recovered
+        (400, [502], 502, True),
         (400, [None], None, None),
         (400, [404], 200, None),
         (200, [200], 502, None),  # it verifies nobody at this path
