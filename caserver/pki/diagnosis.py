@@ -264,10 +264,10 @@ def _why_no_leaf(given: Sequence[x509.Certificate], bundle: TrustBundle) -> str:
     """``openssl req -x509`` marks the self-signed certificate of a site as that of a CA."""
     if not given:
         return "there is no readable certificate in PEM"
-    first, problem = given[0], "there are only certificates of CAs, no leaf"
+    first = given[0]
     if first.subject != first.issuer or any(first == load_certificate(root.pem) for root in bundle.roots):
-        return problem
-    return f"{problem}: {first.subject.rfc4514_string() or 'the first'} is self-signed, and no root of this mesh"
+        return "there are only certificates of CAs, no leaf"
+    return "the certificate is self-signed, and neither a leaf nor a root of this mesh"
 
 
 def _is_ca(certificate: x509.Certificate) -> bool:
@@ -456,7 +456,7 @@ def check_connection(error: OSError, address: str) -> Check:
         remedy = (
             "a proxy may need the name that clients use: -server-name. If the port expects the PROXY protocol or "
             "STARTTLS, check the files with -cert. Otherwise check that the service allows TLS 1.3, or ciphers for the key "
-            "of its leaf (ECDHE-ECDSA for an EC key), and read its log"
+            "of its leaf (ECDHE-ECDSA for an EC key), that no address filter refuses this machine, and read its log"
         )
     return Check("connection", problem, remedy)
 

@@ -136,7 +136,7 @@ class Places:
 
     async def at_doctor(self):
         text = await self.run(f"connect ca doctor -cert={self.file}", None)
-        return PEM if "only certificates of CAs" in text else text
+        return PEM if "only certificates of CAs" in text or "is self-signed" in text else text
 
     async def at_auth_method(self):
         raw = self.file.read_bytes()

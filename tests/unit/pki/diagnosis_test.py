@@ -78,9 +78,10 @@ MISTAKES = {
     "DER": ("0\x82", ROTATED, 0, "leaf", "there is no readable certificate in PEM", "use the file"),
     "damaged": (LEAF[:200] + LEAF[210:], ROTATED, 0, "leaf", "there is no readable certificate in PEM", "use the file"),
     "only CAs": (NEW + CROSSED, ROTATED, 0, "leaf", "there are only certificates of CAs, no leaf", "use the file"),
+    "an intermediate": (MIDDLE, ROTATED, 0, "leaf", "there are only certificates of CAs, no leaf", "use the file"),
     "self-signed": (
         *(REMOVED, ROTATED, 0, "leaf"),
-        "there are only certificates of CAs, no leaf: CN=removed root is self-signed, and no root of this mesh",
+        "the certificate is self-signed, and neither a leaf nor a root of this mesh",
         "use the file cert.pem of the workload agent",
     ),
     "web certificate": (
