@@ -168,12 +168,17 @@ class Membership:
         """Return why the sender of ``hello`` belongs to another cluster, or None if it belongs to this one."""
         if conflict := self._conflict(hello):
             return conflict
+        if _differ(hello.cluster_id, self._cluster_id):
+            return (
+                f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
+                "correct the `peer` addresses, and give each cluster its own cluster_secret"
+            )
         if _differ(hello.generation, self._generation):
             restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
             return (
                 f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
                 f"{_OTHER_RESTORE if restored else ''}missed a `caserver recover import` (run it there with the "
-                "same exports), or lost its data (start it with -rejoin)"
+                "same exports), or lost its data (move the files out of its data_dir, and start it with -rejoin)"
             )
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
         if hello.names != self.digest and (not one_adopts or hello.empty or self._is_empty()):
@@ -181,11 +186,6 @@ class Membership:
                 f"its list of servers (digest {hello.names[:12]}) differs from this server's (digest {self.digest[:12]}): a "
                 "new cluster needs the same `peer` names on every server; to join a running one, start an empty server "
                 "with -rejoin or join_existing"
-            )
-        if _differ(hello.cluster_id, self._cluster_id):
-            return (
-                f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
-                "correct the `peer` addresses, and give each cluster its own cluster_secret"
             )
         if self.removals and hello.since is not None and hello.since < self.removals.removed_at(hello.node):
             return "it was removed from this cluster: stop it"
