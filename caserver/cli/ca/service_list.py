@@ -48,6 +48,8 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
     rows = [["Service", "Leaves", "Root", "Expires in", "State"]]
     for each in services:
         state = _state(each, [problem for problem in problems if problem["Service"] == each["Service"]])
+        if state == painted(HolderState.CURRENT) and now and datetime.fromisoformat(each["ExpiresAt"]) <= now:
+            state = painted(HolderState.OFFLINE)  # no holder has come for the next leaf
         rows.append(
             [each["Service"], str(each["Leaves"]), each["RootID"][:ROOT_ID_SHOWN], left(each["ExpiresAt"], now), state]
         )

@@ -31,6 +31,7 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.removals import withdrawn_ids
 from caserver.server.state.stored.federation import Partner
 from caserver.server.state.stored.model import CAState
+from caserver.server.state.views.lifecycle import renew_at
 from caserver.server.state.views.partner_views import POLLED_WITHIN, lacks_root, may_poll, may_trust, trusts_withdrawn
 
 ALL_SERVICES = "(all)"  # in the place of the service of a partner
@@ -86,6 +87,7 @@ class Evidence(Struct):
     away: list[FullFinding] = field(default_factory=list)
     unsure: int = 0  # their presence is unknown
     single_run_hosts: set[str] = field(default_factory=set)  # IDs of the hosts that have only runs with -once
+    overdue_hosts: set[str] = field(default_factory=set)  # an agent would have renewed a leaf of their last run by now
     reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
@@ -286,6 +288,11 @@ class _Judge:
         for process in processes:
             is_single_run = process.is_away and process.has_ended
             (self._single_run_hosts if is_single_run else self._agent_hosts).add(holding.host_id)
+            leaf = holding.leaf
+            if is_single_run and self._timing.now >= renew_at(
+                leaf.not_before, leaf.not_after, 1.0, now=leaf.not_before
+            ):
+                self._evidence.overdue_hosts.add(holding.host_id)
         absent = [process for process in processes if process.id]
         if away := min((process for process in absent if process.is_away), key=attrgetter("has_ended"), default=None):
             finding = replace(finding_of(holding, away, absence_of(holding, away)), is_skipped=self._is_skipped(away))

@@ -161,6 +161,17 @@ async def test_the_list_of_hosts_tells_a_single_run_from_a_silent_agent(place):
     ]
 
 
+async def test_a_host_whose_next_single_run_is_overdue_gets_a_warning_before_its_leaf_expires(place):
+    await place.run("caserver services set tool -ttl=30m")
+    await with_once(place)
+    await place.wait(20 * 60)
+    assert await findings(place) == []
+
+    await place.wait(7 * 60)
+
+    assert "run the agent of job with -once again" in " ".join((await place.run("caserver doctor")).split())
+
+
 async def test_a_closed_port_has_its_row_in_the_result_of_a_revocation(place):
     await place.fleet.checked("stopped", "db", confirms=False, extra={"PortClosed": True})
 

@@ -180,7 +180,7 @@ def _counting_hosts(node: NodeView, acl: ACLState, survey: Survey, search: str) 
             survey.presence_of(host, now),
             now,
             node.log.state,
-            runs_once=host.id in survey.evidence.single_run_hosts,
+            runs_once=host.id in survey.evidence.single_run_hosts and host.id not in survey.evidence.overdue_hosts,
         )
         counts.update(facts)
         if host.is_present and _matches(host, search):
