@@ -29,7 +29,8 @@ class Doubts(Struct):
         if hosts := sorted(causes - {""}):
             reasons.append(
                 f"the key of host {', '.join(hosts[:_NAMED_MAX])} was copied, as by a clone or a restore of the machine, "
-                "and the copies have one address; give each machine a new join string, then delete that host"
+                "and the copies have one address; give each machine a new join string, then delete that host, "
+                "with the commands that `caserver doctor` prints"
             )
         if "" in causes:
             reasons.append(

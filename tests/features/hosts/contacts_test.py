@@ -71,7 +71,9 @@ def test_a_census_names_the_clone_that_is_behind_but_not_a_former_address(proofs
 def test_clones_at_one_address_are_unknown_holders():
     found = taken([after("1dx 1ex")], ("host a1 at 1", A), ("host a1 at 1", A), ("host a1 at 1", B))
 
-    remedy = "give each machine a new join string, then delete that host"
+    remedy = (
+        "give each machine a new join string, then delete that host, with the commands that `caserver doctor` prints"
+    )
     cause = "as by a clone or a restore of the machine, and the copies have one address"
     assert found == ([], f"the key of host web-1 was copied, {cause}; {remedy}")
 
