@@ -77,40 +77,40 @@ def check_servers(
             code, text = fault
             name = server["Name"]
             link = (link_faults or {}).get(name) if server["SerfStatus"] != "alive" else None
-            lasted = inf if now is None else _lasted(server, now, runs=link is not None)
+            lasted = inf if now is None else max(_lasted(server, now), link.lasted if link else 0.0)
             remedy = for_leader or usual_remedy(code, name)
             if link:
                 text = link.text
                 remedy = for_leader or repair_links([link], has_majority=leader is not None)
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
-    if found or leader is None:  # NoLeader is a finding of its own
-        return found
-    return [Check("servers", f"{len(health['Servers'])} connected, leader {leader}; {margin}")]
+    led = f", leader {leader}; {margin}" if leader else ""  # NoLeader is a finding of its own
+    return found or [Check("servers", f"{len(health['Servers'])} connected{led}")]
 
 
 def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str] | None:
     """Return code and text for a server that is no healthy voter."""
     if server["SerfStatus"] != "alive":
         return "ServerUnreachable", "is down or cut off"
-    if has_leader and not server["Healthy"]:
+    if not server["Healthy"]:
         contact = server["LastContact"]
         rounded = re.sub(r"(?<=\.\d)\d+", "", contact)
         if contact != "never" and go_duration(contact) > _HANGS_AFTER:
             return "ServerUnreachable", f"does not answer and may hang (last contact: {rounded})"
-        return "ServerBehind", f"falls behind (last contact: {rounded})"
+        if has_leader:
+            return "ServerBehind", f"falls behind (last contact: {rounded})"
     if not server["Voter"]:
         return "NotAVoter", "is catching up and has no vote" if has_leader else "has no vote"
     return None
 
 
-def _lasted(server: ServerHealth, now: datetime, *, runs: bool) -> float:
-    """Return the least age of a server's fault in seconds: its silence, or the time that it has had to connect and catch up."""
+def _lasted(server: ServerHealth, now: datetime) -> float:
+    """Return the least age of a server's fault in seconds: its silence, or the time that it has had to catch up."""
     steady_for = (now - datetime.fromisoformat(server["StableSince"])).total_seconds()
     if server["LastContact"] == "never":
         return steady_for
     silence = go_duration(server["LastContact"])
     is_catching_up = server["SerfStatus"] == "alive" and not server["Voter"]
-    return max(silence, steady_for) if is_catching_up or runs else silence
+    return max(silence, steady_for) if is_catching_up else silence
 
 
 def check_releases(upgrade: UpgradeStatus) -> Check:
@@ -307,7 +307,10 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     total = status["Joined"]
     if away := status.get("Away"):
         absent = (host for host in status["Hosts"] if host.get("Presence") == "away")
-        hosts = [host for host in absent if not (host.get("Ephemeral") or host.get("RunsOnce"))]
+        # Of the hosts that run with -once, only the overdue ones count, and the status lists those first.
+        hosts = sorted(
+            (host for host in absent if not host.get("Ephemeral")), key=lambda host: host.get("RunsOnce", False)
+        )[:away]
         text = f"{away} of {total} {'is' if away == 1 else 'are'} offline{_host_names(hosts, away)}"
         yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
@@ -334,6 +337,10 @@ def _return_or_delete(hosts: list[HostAnswer], count: int) -> Remedy | None:
         return _end_shared_key(hosts[0])
     name = hosts[0].get("Name") or hosts[0]["ID"]
     remedy = outside(f"check that the agent of {name} runs and reaches the servers").otherwise(runbook("host-problem"))
+    if hosts[0].get("RunsOnce"):
+        remedy = outside(
+            f"run the agent of {name} with -once again, because its leaf is about to expire, and check its timer"
+        )
     return remedy.otherwise(run("hosts delete", name), "only if the host no longer exists or has no service to run")
 
 

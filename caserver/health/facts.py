@@ -63,6 +63,7 @@ class Condition(NamedTuple):
     shared: tuple[SharedValue, ...] = ()  # release 0.5.0 tells none
     datacenter: str = ""  # the same
     former_datacenter: str = ""  # while leaves from before a change of its datacenter can be valid
+    link_faults: tuple[LinkFault, ...] = ()  # release 0.5.0 tells none
 
 
 class ManagementToken(NamedTuple):
@@ -104,7 +105,6 @@ class Facts:
     leader_fault: str = ""  # why the requests to a known leader have failed
     is_cut_off: bool = False  # no change of the leader can explain ``leader_fault``
     lag: str = ""  # why the state of the server that answers is outdated
-    link_faults: Mapping[str, LinkFault] = field(default_factory=dict)  # by peer, as the server that answers sees them
     health: Health | None = None
     forecast: Forecast | None = None
     notices: dict[str, int] = field(default_factory=dict)  # subject -> days within which a person must act
@@ -140,6 +140,12 @@ class Facts:
     def leader(self) -> str:
         """The server whose condition says that it leads; empty if there is none."""
         return next((condition.server for condition in self.conditions if condition.is_leader), "")
+
+    @property
+    def link_faults(self) -> dict[str, LinkFault]:
+        """By peer, as the server sees them whose view ``health`` is: the leader, or otherwise the server that answers."""
+        witnesses = [each for each in self.conditions if each.is_leader and self.is_led] or self.conditions[:1]
+        return {fault.peer: fault for each in witnesses for fault in each.link_faults}
 
     @property
     def problems_of_ca(self) -> Sequence[Degradation]:

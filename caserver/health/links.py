@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from enum import Enum, auto
-from functools import reduce
+from collections.abc import Sequence
+from enum import StrEnum, auto
 from typing import NamedTuple
 
 from caserver.remedies import Remedy, outside
 
 
-class LinkKind(Enum):
-    """What the connections to a peer have shown."""
+class LinkKind(StrEnum):
+    """What the connections to a peer have shown. Servers send these values to each other."""
 
     OTHER_SECRET = auto()  # its address answers; that proves neither who answers, nor whose secret is wrong
-    REFUSED = auto()  # it has the secret, but another name, cluster, generation or release
+    REFUSED = auto()  # it has proven its name, but has another cluster, generation or release
     INBOUND_ONLY = auto()  # it connects to this server, but this server cannot connect to it
     OUTBOUND_ONLY = auto()  # this server connects to it, but it does not connect to this server
 
@@ -26,11 +25,12 @@ class LinkFault(NamedTuple):
     here: str
     peer: str
     address: str = ""  # where a connection in one direction fails
+    lasted: float = 0.0  # seconds
 
     @property
-    def unreached(self) -> str:
-        """The server that should listen at ``address``."""
-        return self.here if self.kind is LinkKind.OUTBOUND_ONLY else self.peer
+    def ends(self) -> tuple[str, str]:
+        """The server that dials ``address``, and the server that should listen there."""
+        return (self.peer, self.here) if self.kind is LinkKind.OUTBOUND_ONLY else (self.here, self.peer)
 
     @property
     def text(self) -> str:
@@ -52,35 +52,39 @@ def evidence(faults: Sequence[LinkFault]) -> str:
 
 
 def repair_links(faults: Sequence[LinkFault], *, has_majority: bool) -> Remedy:
-    """Return the remedy for faults that one server has seen. ``has_majority``: most servers accept that server."""
+    """Return the remedy for faults that one server has seen. ``has_majority``: most servers accept that server.
+
+    Each remedy has alternatives, so only one kind gets its turn. The next look shows the others.
+    """
     here = faults[0].here
-    closed = {each.unreached: each.address for each in faults if each.address}
-    remedies = []
-    if refused := [each.peer for each in faults if each.kind is LinkKind.REFUSED]:
-        remedies.append(outside(f'follow the line "refused a peer" for {listed(refused)} in the log of {here}'))
-    if closed:
-        remedies.append(_open_ports(closed))
-    if strangers := [each.peer for each in faults if each.kind is LinkKind.OTHER_SECRET]:
-        remedies.append(_share_secret(here, strangers, has_majority=has_majority))
-    return reduce(Remedy.then, remedies)
+    if one_way := [fault for fault in faults if fault.address]:
+        return _open_ports(one_way)
+    if distrusted := [fault.peer for fault in faults if fault.kind is LinkKind.OTHER_SECRET]:
+        return _share_secret(here, distrusted, has_majority=has_majority)
+    refused = listed([fault.peer for fault in faults])
+    return outside(f'do what the line "refused a peer" for {refused} says in the log of {here}')
 
 
-def _open_ports(closed: Mapping[str, str]) -> Remedy:
-    wrong = f"if bind_addr or the own `peer` block of {' or '.join(sorted(closed))} has a wrong address"
-    firewall = outside(f"let the firewalls pass connections to {listed(sorted(closed.values()))}")
-    return outside("correct it, and restart that server").given(wrong).otherwise(firewall, "if both are right")
+def _open_ports(faults: Sequence[LinkFault]) -> Remedy:
+    """The evidence does not show which end is at fault, so the step without a restart comes first."""
+    callers, listeners = (sorted(set(names)) for names in zip(*(fault.ends for fault in faults), strict=True))
+    addresses = sorted({fault.address for fault in faults})
+    firewall = outside(f"check that the firewalls pass connections from {listed(callers)} to {listed(addresses)}")
+    wrong = f"if bind_addr or the own `peer` block of {' or '.join(listeners)} has a wrong address"
+    return firewall.otherwise(outside("correct it, and restart that server"), wrong)
 
 
-def _share_secret(here: str, strangers: Sequence[str], *, has_majority: bool) -> Remedy:
-    """Only a server that a majority accepts may call its own secret the right one."""
-    names = listed(strangers)
+def _share_secret(here: str, distrusted: Sequence[str], *, has_majority: bool) -> Remedy:
+    """Only a server that a majority accepts may call its own secret the right one. Another cluster must never get it."""
+    names = listed(distrusted)
     if has_majority:
         step = f"copy the cluster_secret of {here} to {names} as the first secret, keep the present one behind it, and restart {names}"
     else:
-        compared = listed(sorted([here, *strangers]))
+        compared = listed(sorted([here, *distrusted]))
         step = f"compare cluster_secret on {compared}, put the right one first and keep the other behind it, and restart that server"
-    addresses = outside(f"correct the address of {names} in the `peer` blocks")
-    return outside(step).otherwise(addresses, "if the secrets are already equal")
+    addresses = outside(f"correct the address of {names} in the `peer` blocks, or stop the program at that address")
+    share = outside(step).given("only if no server of another cluster has that address")
+    return share.otherwise(addresses, "if it is another cluster or the secrets are already equal")
 
 
 def listed(names: Sequence[str]) -> str:

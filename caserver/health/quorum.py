@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from caserver.health.faults import Fault
@@ -21,6 +22,7 @@ class Member(NamedTuple):
     is_connected: bool
     lacks_vote: bool  # it is connected, and has said so; a server that is down may come back with its vote
     link_fault: LinkFault | None = None  # why it is not connected, although it runs
+    may_hang: bool = False  # its connection is open, but silent
 
 
 def no_leader(members: Sequence[Member]) -> Fault:
@@ -32,16 +34,17 @@ def no_leader(members: Sequence[Member]) -> Fault:
         lost = listed([member.name for member in members if member.lacks_vote])
         reason = f"no leader is known, and none can be elected: {lost} lost the data, so the voters are no majority"
         return Fault("NoLeader", reason, _RECOVERY if possible else runbook("restore", to="start from a backup"))
-    if possible - len(down) >= quorum:
-        return Fault("NoLeader", "no leader is known")
     faults = [member.link_fault for member in members if member.link_fault]
+    if not faults and possible - len(down) >= quorum:
+        return Fault("NoLeader", "no leader is known")
+    stopped = [member.name for member in members if not (member.is_connected or member.link_fault)]
+    start = partial(_start, stopped, may_hang=any(member.may_hang for member in members if member.name in stopped))
     if not faults:
-        return Fault("NoLeader", "no leader is known", _start(down).otherwise(_RECOVERY, _for_good(down)))
+        return Fault("NoLeader", "no leader is known", start().otherwise(_RECOVERY, _for_good(down)))
     # These servers run, and may complete the majority.
     remedy = repair_links(faults, has_majority=len(members) - len(down) >= quorum)
-    stopped = [member.name for member in members if not (member.is_connected or member.link_fault)]
     if stopped:
-        remedy = _start(stopped).then(remedy)
+        remedy = start().then(remedy)
     if possible - len(stopped) < quorum:
         remedy = remedy.otherwise(_RECOVERY, _for_good(stopped))
     return Fault("NoLeader", f"no leader is known: {evidence(faults)}", remedy)
@@ -65,5 +68,7 @@ def _for_good(names: Sequence[str]) -> str:
     return f"only if {'it is' if len(names) == 1 else 'they are'} lost for good"
 
 
-def _start(names: Sequence[str]) -> Remedy:
-    return outside(f"start {listed(names)}, or repair the network connection")
+def _start(names: Sequence[str], *, may_hang: bool = False) -> Remedy:
+    return outside(
+        f"start {listed(names)}, {'restart a server that hangs, ' * may_hang}or repair the network connection"
+    )

@@ -61,7 +61,7 @@ READY_CODES = {
         grace=GRACE,
     ),
     "ServerUnreachable": Code(
-        "Another server is not connected to the leader, or hangs.",
+        "A server is not connected to the leader in both directions, or hangs.",
         outside("start {server}, or restart it if it hangs").otherwise(SERVER_DOWN),
         grace=GRACE,
     ),

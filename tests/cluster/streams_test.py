@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+from caserver.health.links import LinkKind
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.internode.membership import Membership
 from caserver.server.keys.keyring import Keyring
@@ -258,6 +259,23 @@ async def test_servers_of_another_secret_never_link_and_both_name_the_other() ->
     closed = [entry for entry in logs if entry["event"] == "refused an unauthenticated connection"]
     assert {entry["address"] for entry in closed} == {"127.0.0.1"}
     assert all("another cluster_secret" in entry["reason"] and "kind" not in entry for entry in closed)
+
+
+async def test_both_ends_of_a_one_way_link_know_its_direction_until_it_ends() -> None:
+    async with running("n1") as (cluster, (n1,)):
+        n2 = await cluster.start("n2", listen_as="n3")  # so n1 has a dead address for it, and a wrong one for n3
+        seen_by_n1, seen_by_n2 = (node.streams._addresses for node in (n1, n2))
+
+        await until(lambda: "n2" in seen_by_n1.link_kinds and "answers there" in seen_by_n1.faults.get("n3", ""))
+        assert seen_by_n1.link_kinds == {"n2": LinkKind.INBOUND_ONLY}
+        assert seen_by_n2.link_kinds == {"n1": LinkKind.OUTBOUND_ONLY}
+
+        cluster.addresses["n2"] = cluster.addresses["n3"]
+        await until(lambda: not (seen_by_n1.link_kinds or seen_by_n2.link_kinds))
+
+        await stop(n2)
+        await until(lambda: "n2" in seen_by_n1.faults)
+        assert not seen_by_n1.link_kinds
 
 
 async def test_an_unlisted_server_and_the_one_that_refuses_it_name_the_difference() -> None:

@@ -183,7 +183,9 @@ FSYNC_TIME = _sample(
     "caserver.raft.fsync_seconds", "The seconds that this server needs to flush new log entries to its disk."
 )
 PEER_CONNECTED = _gauge(
-    "caserver.raft.peer.connected", "The value is 1 if this server is connected to the server in the label.", "peer"
+    "caserver.raft.peer.connected",
+    "The value is 1 if this server and the server in the label are connected in both directions.",
+    "peer",
 )
 PEER_CONTACT = _gauge(
     "caserver.raft.peer.contact_seconds",

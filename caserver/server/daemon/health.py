@@ -15,7 +15,7 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.health.codes import is_in_ready, usual_remedy
 from caserver.health.faults import Fault
-from caserver.health.links import repair_links
+from caserver.health.links import LinkFault, repair_links
 from caserver.health.quorum import Member, no_leader
 from caserver.health.ready_codes import ELECTION_GRACE
 from caserver.remedies import outside, run
@@ -176,7 +176,7 @@ class Health:
 
     def _can_serve(self, faults: Sequence[Fault]) -> bool:
         leadership, codes = self._log.leadership, {fault.code for fault in faults}
-        if not leadership.is_listed or leadership.excluded or self._misunderstanding():
+        if not leadership.is_listed or leadership.excluded or self._misunderstanding() or _link_to_leader(leadership):
             return False
         if codes & {"LogStalled", "KeyNotHeld"} or ("CertificateInvalid" in codes and self._needs_https()):
             return False
@@ -192,6 +192,12 @@ class Health:
             down = (name for name, connected in leadership.peers.items() if not connected)
             reasons |= dict.fromkeys(down, "is not connected to the leader")
             return [_unreachable(name, reason, leadership) for name, reason in sorted(reasons.items())]
+        if link := _link_to_leader(leadership):
+            return [
+                Fault(
+                    "ServerUnreachable", f"the leader {link.peer} {link.text}", repair_links([link], has_majority=False)
+                )
+            ]
         if leadership.is_voter:
             return []
         remedy = (
@@ -237,14 +243,22 @@ def _no_leader(leadership: Leadership) -> Fault:
         return Fault("NoLeader", "no leader is known")
     if twins := _twins(leadership):
         return Fault("NoLeader", f"no leader is known: {twins[0].reason}", twins[0].remedy)
-    faults = leadership.link_faults
-    missed = _silent(leadership).union(faults)
-    peers = (
-        Member(name, is_connected and name not in missed, name in leadership.learners, faults.get(name))
-        for name, is_connected in leadership.peers.items()
-    )
+    peers = (_member(name, leadership) for name in leadership.peers)
     own = Member(leadership.node, is_connected=True, lacks_vote=not leadership.is_voter)
     return no_leader(sorted([own, *peers]))
+
+
+def _member(name: str, leadership: Leadership) -> Member:
+    is_linked, fault = leadership.peers[name], leadership.link_faults.get(name)
+    is_silent = name in _silent(leadership)
+    is_connected = is_linked and not (is_silent or fault)
+    return Member(name, is_connected, name in leadership.learners, fault, may_hang=is_linked and is_silent)
+
+
+def _link_to_leader(leadership: Leadership) -> LinkFault | None:
+    """Return why this follower has long been unable to answer its leader. It then gets no leaves, as without a leader."""
+    link = leadership.link_faults.get(leadership.leader or "")
+    return link if link and link.lasted >= LEADERLESS_MAX else None
 
 
 def _unlisted(leadership: Leadership) -> Fault:

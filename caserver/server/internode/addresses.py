@@ -77,7 +77,6 @@ class AddressBook:
         """Note that the server answered at ``address``."""
         self._reached[name], self._failures[name] = address, 0
         self.faults.pop(name, None)
-        self.note_link(name, None)
 
     def failed(self, name: str, fault: str, kind: LinkKind | None = None) -> None:
         """Note that an attempt failed."""

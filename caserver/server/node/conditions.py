@@ -89,6 +89,7 @@ class Conditions:
             shared=tuple(SharedValue(key, value, COMPARISONS[key].harm) for key, value in shared.items()),
             datacenter=settings.datacenter,
             former_datacenter=self._former_datacenter(),
+            link_faults=tuple(self._log.leadership.link_faults.values()),
         )
 
     def _former_datacenter(self) -> str:

@@ -33,6 +33,8 @@ from caserver.server.raft.storage.journal import Journal
 
 REPORT_SECONDS = 1.0  # between two reports to each peer, and between two proposals to promote the same learner
 SILENT_SECONDS = 3 * REPORT_SECONDS  # after them, a connected peer has stopped reporting
+# A peer dials back within this time. After a cut, the two connections also end at different times.
+ONE_WAY_SECONDS = 4.0
 INVITED_SECONDS = 10.0  # for which the leader tries to connect to a server after a request to add it
 
 WITH_VOTE = {Stage.FORMING, Stage.MEMBER}
@@ -72,6 +74,7 @@ class Members:
         self.changes = 0  # counts changes of the known facts
         self.addresses, self._journal = addresses, journal
         self._invited: dict[str, tuple[ServerAddress, float]] = {}  # with the monotonic end of the invitation
+        self._link_trouble_since: dict[str, float] = {}  # monotonic, by peer; exact to one report
         self.is_lost = True  # no leader is known, so any first contact may help
         self._first = self.configuration = Configuration(0, {})
         self.servers: tuple[str, ...] = ()  # listed, sorted
@@ -193,6 +196,8 @@ class Members:
             self._outbox.send(peer, self._report())
             self._send_list(peer)
         self._connect()
+        now, since = self._clock.monotonic(), self._link_trouble_since
+        self._link_trouble_since = {peer: since.get(peer, now) for peer in self.addresses.link_kinds}
 
     def _send_list(self, peer: str) -> None:
         committed = self._committed()
@@ -230,15 +235,15 @@ class Members:
 
     def link_fault(self, peer: str) -> LinkFault | None:
         """Return why a peer is not connected in both directions, if the evidence shows that it runs."""
-        kind, view = self.addresses.link_kinds.get(peer), self.peers[peer]
-        is_silent = self._clock.monotonic() - max(view.heard_at, view.linked_at) > SILENT_SECONDS
+        kind, now = self.addresses.link_kinds.get(peer), self._clock.monotonic()
+        lasted = now - self._link_trouble_since.get(peer, now)
         match kind:
-            case LinkKind.INBOUND_ONLY if not is_silent:  # a peer that hangs keeps its connection, too
-                return LinkFault(kind, self._node, peer, str(self.addresses.claimed_by(peer)))
-            case LinkKind.OUTBOUND_ONLY if is_silent:  # until then, it may be about to connect
-                return LinkFault(kind, self._node, peer, str(self.addresses.of(self._node)))
+            case LinkKind.INBOUND_ONLY if now - self.peers[peer].heard_at <= SILENT_SECONDS:  # otherwise it hangs
+                return LinkFault(kind, self._node, peer, str(self.addresses.claimed_by(peer)), lasted)
+            case LinkKind.OUTBOUND_ONLY if lasted > ONE_WAY_SECONDS:
+                return LinkFault(kind, self._node, peer, str(self.addresses.of(self._node)), lasted)
             case LinkKind.OTHER_SECRET | LinkKind.REFUSED:
-                return LinkFault(kind, self._node, peer)
+                return LinkFault(kind, self._node, peer, lasted=lasted)
         return None
 
     def take(self, peer: str, report: ServerReport) -> bool:

@@ -19,6 +19,7 @@ from tests.testkit.processes.cluster import Cluster, keygen, wait_for
 from tests.testkit.processes.secret_change import list_secrets
 
 pytestmark = pytest.mark.slow
+OWN_CLUSTER = "only if no server of another cluster has that address"
 EVIDENCE = "answers, but not with the cluster_secret of"
 
 
@@ -59,7 +60,7 @@ def test_a_new_cluster_with_one_wrong_secret(tmp_path):
 
         # The advice has this form only when both connections between ca1 and ca2 are open.
         advice = "copy the cluster_secret of ca1 to ca3 as the first secret, keep the present"
-        reason = fault_with(f"missing: ca3 (it {EVIDENCE} ca1); {advice}", ca1, "NotFounded")
+        reason = fault_with(f"missing: ca3 (it {EVIDENCE} ca1); {OWN_CLUSTER}, {advice}", ca1, "NotFounded")
         assert "without -rejoin" not in reason
         assert "copy" not in fault_with("compare cluster_secret on ca1, ca2 and ca3", ca3, "NotFounded")
 
@@ -86,7 +87,7 @@ async def test_a_replaced_server_with_a_wrong_secret(tmp_path):
             partial(correct, cluster, odd, secret_of(leader)),
         )
 
-        await Operator(place, copy, wrong(r"\bstart ca")).repair(STATUS)
+        await Operator(place, copy, wrong(r"\bstart ca"), facts=[OWN_CLUSTER]).repair(STATUS)
 
 
 class Terminal:

@@ -273,7 +273,7 @@ async def test_a_former_server_beside_a_restored_cluster_is_named_and_no_token_i
 
     for command in ("hosts", "status -format=json"):
         text = wait_for("the refusal", partial(output_with, "refuses it", command.split(), environ))
-        assert f'"refused a peer" for {former.name} in the log' in text.replace('\\"', '"')
+        assert f'"refused a peer" for {former.name} says in the log' in text.replace('\\"', '"')
         assert f"start {former.name}" not in text
         assert ("no first leader yet" in text, "lost-token" in text, "free space" in text) == (True, False, False)
 
@@ -346,7 +346,36 @@ async def test_a_server_that_listens_at_a_wrong_address_is_not_called_down(place
     facts = [f"bind_addr or the own `peer` block of {odd.name} has a wrong address"]
     untrue = [r"\bstart ca", "lost-majority", "3 (of 3 )?connected;", "the CA signs nothing", "leader None"]
 
-    await Operator(place, correct, facts=facts, untrue=untrue).repair(DOCTOR)
+    firewall = Hand("check that the firewalls pass", lambda: None)
+
+    await Operator(place, correct, firewall, facts=facts, untrue=untrue).repair(DOCTOR)
+
+
+def test_a_link_that_fails_between_two_servers_is_named_by_the_third(place):
+    leader, odd = others(place)
+    third, environ = place.terminal, {"CONSUL_HTTP_ADDR": place.terminal.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+    config = json.loads(third.config_file.read_text())
+    config["peer"][odd.name]["address"] = "127.0.0.4"
+    third.config_file.write_text(json.dumps(config))
+    listen_on(odd, "127.0.0.4")
+
+    def lead(node):
+        wait_for(
+            f"{node.name} to lead", lambda: not typed(["cluster", "transfer-leader", node.name], environ).code or None
+        )
+
+    place.restart(third)
+    place.cluster.wait_ready(third)
+    place.restart(odd)
+    lead(leader)
+    cause = f"{odd.name} runs, but {leader.name} cannot connect to it"
+    text = wait_for("the cause", partial(output_with, cause, ["doctor", "-wait=0s"], environ))
+    assert f"start {odd.name}" not in text
+
+    lead(third)
+    lead(odd)
+    wait_for_reason(leader, f"the leader {cause}")
+    assert leader.get("/v1/status/ready").status == 503
 
 
 def test_a_new_cluster_names_the_server_that_listens_at_a_wrong_address(tmp_path):
@@ -356,7 +385,7 @@ def test_a_new_cluster_names_the_server_that_listens_at_a_wrong_address(tmp_path
         cluster.start()
 
         for node in (first, odd):
-            wait_for_reason(node, "); if bind_addr or the own `peer` block of ca3 has a wrong address")
+            wait_for_reason(node, "; if bind_addr or the own `peer` block of ca3 has a wrong address")
 
         cluster.kill(odd)
         wait_for_reason(first, "start ca3")

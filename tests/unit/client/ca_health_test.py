@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from caserver.health.cluster import check_expiry, check_problems, check_servers
+from caserver.health.links import LinkFault, LinkKind
 from caserver.server.daemon.health import STALLED_AFTER
 
 OURS = "Set a new Token: caserver connect ca set-config"
@@ -103,3 +105,25 @@ def test_servers_that_did_not_answer_are_named():
     (found,) = check_expiry({"Events": [], "UncheckedServers": ["ca2", "ca3"]})
 
     assert found.result == "nothing to replace by hand; not checked: HTTPS certificates of ca2, ca3"
+
+
+@pytest.mark.parametrize(("lasted", "is_pending"), [(2, True), (31, False)])
+def test_a_server_that_is_still_heard_fails_by_the_age_of_its_link_fault(lasted: float, is_pending: bool) -> None:
+    since = "2030-01-01T00:00:00Z"
+    servers = [server("ca1"), server("ca2", SerfStatus="failed", Healthy=False, StableSince=since)]
+    link = LinkFault(LinkKind.INBOUND_ONLY, "ca1", "ca2", "10.0.0.2:8300", lasted)
+
+    (found,) = check_servers(
+        {"FailureTolerance": 0, "Servers": servers}, datetime(2030, 1, 2, tzinfo=UTC), link_faults={"ca2": link}
+    )
+
+    assert (found.result.startswith("ca2 runs, but"), found.is_pending) == (True, is_pending)
+
+
+@pytest.mark.parametrize(("contact", "sentence"), [("1s", "2 connected"), ("9s", "ca3 does not answer and may hang")])
+def test_the_servers_without_a_leader(contact: str, sentence: str) -> None:
+    servers = [server("ca2", Healthy=False), server("ca3", Healthy=False, LastContact=contact)]
+
+    (found,) = check_servers({"FailureTolerance": 0, "Servers": servers})
+
+    assert found.result.partition(" (")[0] == sentence

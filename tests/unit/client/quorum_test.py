@@ -39,8 +39,10 @@ def test_a_server_with_another_secret_is_neither_started_nor_given_up():
 
     assert fault.text == (
         "no leader is known: n3 answers, but not with the cluster_secret of n1; start n2, or repair the network connection; "
-        "then compare cluster_secret on n1 and n3, put the right one first and keep the other behind it, and restart that server; "
-        "if the secrets are already equal, correct the address of n3 in the `peer` blocks"
+        "only if no server of another cluster has that address, "
+        "compare cluster_secret on n1 and n3, put the right one first and keep the other behind it, and restart that server; "
+        "if it is another cluster or the secrets are already equal, correct the address of n3 in the `peer` blocks, "
+        "or stop the program at that address"
     )
 
 
@@ -53,17 +55,30 @@ def test_the_recovery_is_offered_if_the_right_secret_would_bring_no_majority(sto
     assert str(fault.remedy).endswith(RECOVERY) == has_recovery
 
 
-def test_each_kind_of_link_fault_gets_its_own_step():
+def test_a_one_way_link_names_both_ends_and_comes_before_a_refusal():
     faults = [
         LinkFault(LinkKind.REFUSED, "n1", "n2"),
-        LinkFault(LinkKind.INBOUND_ONLY, "n1", "n3", "10.0.0.3:8300"),
+        *(LinkFault(LinkKind.OUTBOUND_ONLY, "n1", peer, "10.0.0.1:8300") for peer in ("n3", "n4")),
     ]
 
     fault = no_leader([Member("n1", *VOTER), *(Member(each.peer, *DOWN, each) for each in faults)])
 
     assert fault.text == (
-        "no leader is known: n2 answers, but n1 refuses it, and n3 runs, but n1 cannot connect to it at 10.0.0.3:8300; "
-        'follow the line "refused a peer" for n2 in the log of n1; '
-        "if bind_addr or the own `peer` block of n3 has a wrong address, correct it, and restart that server; "
-        "if both are right, let the firewalls pass connections to 10.0.0.3:8300"
+        "no leader is known: n2 answers, but n1 refuses it, and each of n3 and n4 runs, but does not connect to n1 at "
+        "10.0.0.1:8300; check that the firewalls pass connections from n3 and n4 to 10.0.0.1:8300; "
+        "if bind_addr or the own `peer` block of n1 has a wrong address, correct it, and restart that server"
     )
+
+
+def test_a_server_that_a_majority_accepts_offers_its_secret_but_not_to_another_cluster():
+    fault = no_leader([Member("n1", *VOTER), Member("n2", *VOTER), Member("n3", *DOWN, OTHER_SECRET)])
+
+    assert str(fault.remedy).startswith(
+        "only if no server of another cluster has that address, copy the cluster_secret of n1"
+    )
+
+
+def test_servers_that_hang_are_not_only_started():
+    fault = no_leader([Member("n1", *VOTER), Member("n2", *DOWN), Member("n3", *DOWN, may_hang=True)])
+
+    assert str(fault.remedy).startswith("start n2 and n3, restart a server that hangs, or repair")

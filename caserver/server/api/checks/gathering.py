@@ -97,7 +97,6 @@ class Gathering:
                 await self._read_leader()
         if not facts.is_led:
             await self._read_without_leader(leadership)
-        facts.link_faults = self._node.log.leadership.link_faults
         self._note_silent(silent)
         await self._read_state()
         self._read_tokens()

@@ -80,7 +80,7 @@ class Limits(Struct, frozen=True):
 class _Refused(Exception):
     """The other end does not belong to this cluster; the text says why."""
 
-    kind = LinkKind.REFUSED
+    kind: LinkKind | None = LinkKind.REFUSED
 
     def __init__(self, peer: str, reason: str) -> None:
         super().__init__(reason)
@@ -91,6 +91,12 @@ class _Distrusted(_Refused):
     """One end has rejected the certificate of the other, so not even the name of the other end is proven."""
 
     kind = LinkKind.OTHER_SECRET
+
+
+class _OtherServer(_Refused):
+    """Another server has the address, which says nothing about the one that was dialled."""
+
+    kind = None
 
 
 class _Link(Struct, frozen=True, eq=False):
@@ -241,12 +247,11 @@ class Streams:
             try:
                 link, used = await self._reach(peer, address)
             except _Refused as exc:
-                addresses.failed(peer, f"{address}: {exc}", exc.kind)
+                addresses.failed(peer, f"{address}: {exc}", exc.kind or self._still_calls(peer, caller))
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                ran_meanwhile = caller is not None and caller is self._inbound.get(peer)
-                addresses.failed(peer, f"{address}: {_sentence(exc)}", LinkKind.INBOUND_ONLY if ran_meanwhile else None)
+                addresses.failed(peer, f"{address}: {_sentence(exc)}", self._still_calls(peer, caller))
                 self._membership.lose(peer)
             else:
                 backoff.reset()
@@ -255,6 +260,10 @@ class Streams:
             # Spread the attempts of servers that start together; a hash instead of chance keeps runs repeatable.
             spread = crc32(f"{self._node} {peer} {attempt}".encode()) / (1 << 32)
             await asyncio.sleep(backoff.next() * (1 + spread) / 2)
+
+    def _still_calls(self, peer: str, before: _Link | None) -> LinkKind | None:
+        """A failed attempt shows a one-way link only if the peer was connected to this server all the time."""
+        return LinkKind.INBOUND_ONLY if before is not None and before is self._inbound.get(peer) else None
 
     async def _reach(self, peer: str, address: ServerAddress) -> tuple[_Link, ServerAddress]:
         """Return a link with its address: ``address``, otherwise a detour. Only a failure of ``address`` is logged or raised."""
@@ -437,7 +446,7 @@ class Streams:
         if not self._identity.trusts(connection):  # its secret was dropped after the handshake began
             raise ConnectionError(_DISTRUST)
         if dialled not in {None, peer}:
-            raise _Refused(peer, f"server {peer} answers there: correct the name or the address")
+            raise _OtherServer(peer, f"server {peer} answers there: correct the name or the address")
         reason = self._mistake(hello, peer)
         if reason is None:
             self._membership.hear(hello)
