@@ -307,10 +307,9 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     total = status["Joined"]
     if away := status.get("Away"):
         absent = (host for host in status["Hosts"] if host.get("Presence") == "away")
-        # Of the hosts that run with -once, only the overdue ones count, and the status lists those first.
-        hosts = sorted(
-            (host for host in absent if not host.get("Ephemeral")), key=lambda host: host.get("RunsOnce", False)
-        )[:away]
+        hosts = [
+            host for host in absent if not host.get("Ephemeral") and (host.get("IsOverdue") or not host.get("RunsOnce"))
+        ]
         text = f"{away} of {total} {'is' if away == 1 else 'are'} offline{_host_names(hosts, away)}"
         yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell

@@ -274,7 +274,7 @@ CODES = READY_CODES | {
         WARNING,
     ),
     "HostsAway": Code(
-        "Some hosts are out of contact. In the first minute after a restart or an election, they may still reconnect.",
+        "Some hosts are out of contact, or their next run with `-once` is overdue. In the first minute after a restart or an election, they may still reconnect.",
         outside(
             "check that their workload agents run and reach the servers, or delete the hosts that no longer exist"
         ).otherwise(_HOST_PROBLEM),

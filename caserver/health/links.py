@@ -14,6 +14,7 @@ class LinkKind(StrEnum):
 
     OTHER_SECRET = auto()  # its address answers; that proves neither who answers, nor whose secret is wrong
     REFUSED = auto()  # it has proven its name, but has another cluster, generation or release
+    HANGS_UP = auto()  # it has shown a certificate of this cluster, and then ends the connection
     INBOUND_ONLY = auto()  # it connects to this server, but this server cannot connect to it
     OUTBOUND_ONLY = auto()  # this server connects to it, but it does not connect to this server
 
@@ -38,6 +39,7 @@ class LinkFault(NamedTuple):
         return {
             LinkKind.OTHER_SECRET: f"answers, but not with the cluster_secret of {self.here}",
             LinkKind.REFUSED: f"answers, but {self.here} refuses it",
+            LinkKind.HANGS_UP: f"answers, but closes the connections of {self.here}",
             LinkKind.INBOUND_ONLY: f"runs, but {self.here} cannot connect to it at {self.address}",
             LinkKind.OUTBOUND_ONLY: f"runs, but does not connect to {self.here} at {self.address}",
         }[self.kind]
@@ -54,15 +56,19 @@ def evidence(faults: Sequence[LinkFault]) -> str:
 def repair_links(faults: Sequence[LinkFault], *, has_majority: bool) -> Remedy:
     """Return the remedy for faults that one server has seen. ``has_majority``: most servers accept that server.
 
-    Each remedy has alternatives, so only one kind gets its turn. The next look shows the others.
+    Each remedy has alternatives, so this returns the remedy for only one kind of fault.
     """
     here = faults[0].here
     if one_way := [fault for fault in faults if fault.address]:
         return _open_ports(one_way)
     if distrusted := [fault.peer for fault in faults if fault.kind is LinkKind.OTHER_SECRET]:
         return _share_secret(here, distrusted, has_majority=has_majority)
-    refused = listed([fault.peer for fault in faults])
-    return outside(f'do what the line "refused a peer" for {refused} says in the log of {here}')
+    if refused := [fault.peer for fault in faults if fault.kind is LinkKind.REFUSED]:
+        return outside(f'do what the line "refused a peer" for {listed(refused)} says in the log of {here}')
+    peer = faults[0].peer
+    return outside(
+        f"compare cluster_secret on {here} and {peer}: each must list the first secret of the other"
+    ).otherwise(outside(f"read the log of {peer}"))
 
 
 def _open_ports(faults: Sequence[LinkFault]) -> Remedy:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import NamedTuple
 
 from caserver.health.faults import Fault
@@ -38,13 +37,15 @@ def no_leader(members: Sequence[Member]) -> Fault:
     if not faults and possible - len(down) >= quorum:
         return Fault("NoLeader", "no leader is known")
     stopped = [member.name for member in members if not (member.is_connected or member.link_fault)]
-    start = partial(_start, stopped, may_hang=any(member.may_hang for member in members if member.name in stopped))
+    may_hang = any(member.may_hang and not member.link_fault for member in members)
     if not faults:
-        return Fault("NoLeader", "no leader is known", start().otherwise(_RECOVERY, _for_good(down)))
+        return Fault(
+            "NoLeader", "no leader is known", _start(down, may_hang=may_hang).otherwise(_RECOVERY, _for_good(down))
+        )
     # These servers run, and may complete the majority.
     remedy = repair_links(faults, has_majority=len(members) - len(down) >= quorum)
     if stopped:
-        remedy = start().then(remedy)
+        remedy = _start(stopped, may_hang=may_hang).then(remedy)
     if possible - len(stopped) < quorum:
         remedy = remedy.otherwise(_RECOVERY, _for_good(stopped))
     return Fault("NoLeader", f"no leader is known: {evidence(faults)}", remedy)
@@ -69,6 +70,5 @@ def _for_good(names: Sequence[str]) -> str:
 
 
 def _start(names: Sequence[str], *, may_hang: bool = False) -> Remedy:
-    return outside(
-        f"start {listed(names)}, {'restart a server that hangs, ' * may_hang}or repair the network connection"
-    )
+    restart = "restart a server that hangs, " if may_hang else ""
+    return outside(f"start {listed(names)}, {restart}or repair the network connection")

@@ -47,9 +47,7 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
     services, problems = document["Leaves"], document.get("Problems", ())
     rows = [["Service", "Leaves", "Root", "Expires in", "State"]]
     for each in services:
-        state = _state(each, [problem for problem in problems if problem["Service"] == each["Service"]])
-        if state == painted(HolderState.CURRENT) and now and datetime.fromisoformat(each["ExpiresAt"]) <= now:
-            state = painted(HolderState.OFFLINE)  # no holder has come for the next leaf
+        state = _state(each, [problem for problem in problems if problem["Service"] == each["Service"]], now)
         rows.append(
             [each["Service"], str(each["Leaves"]), each["RootID"][:ROOT_ID_SHOWN], left(each["ExpiresAt"], now), state]
         )
@@ -69,7 +67,7 @@ def _services_text(document: LiveLeaves, first: int, now: datetime | None) -> st
     return "\n".join([text, *notes])
 
 
-def _state(service: ServiceStatus, problems: list[Straggler]) -> str:
+def _state(service: ServiceStatus, problems: list[Straggler], now: datetime | None) -> str:
     """Return the worst that is known about the holders of a service."""
     failing = [holder for holder in problems if holder["IsFailing"] or holder["Reason"] == "Denied"]
     if total := max(service.get("Failing", 0), len(failing)):
@@ -79,6 +77,8 @@ def _state(service: ServiceStatus, problems: list[Straggler]) -> str:
     if total := service.get("HoldersBehind"):
         behind = service.get("Behind", [])
         return _where(state_of(cast("Straggler", behind[0])) if behind else HolderState.UPDATING, behind, total)
+    if now and datetime.fromisoformat(service["ExpiresAt"]) <= now:
+        return painted(HolderState.OFFLINE)  # no holder has come for the next leaf
     is_known = "Failing" in service and not service["HoldersUnknown"]  # a server of release 0.3.0 gets no reports
     return painted(HolderState.CURRENT) if is_known else paint("unknown", Colour.WARNING)
 

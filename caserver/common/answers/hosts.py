@@ -58,6 +58,7 @@ class HostAnswer(TypedDict):
     AwaySince: NotRequired[str]
     WithoutReload: NotRequired[list[str]]
     RunsOnce: NotRequired[bool]
+    IsOverdue: NotRequired[bool]
     LacksLeaf: NotRequired[bool]
     Ephemeral: NotRequired[bool]
     Problems: NotRequired[list[holders.Straggler]]

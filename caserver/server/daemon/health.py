@@ -256,7 +256,7 @@ def _member(name: str, leadership: Leadership) -> Member:
 
 
 def _link_to_leader(leadership: Leadership) -> LinkFault | None:
-    """Return why this follower has long been unable to answer its leader. It then gets no leaves, as without a leader."""
+    """Return why this follower has long been unable to answer its leader. It counts for no majority, and its state may be old."""
     link = leadership.link_faults.get(leadership.leader or "")
     return link if link and link.lasted >= LEADERLESS_MAX else None
 

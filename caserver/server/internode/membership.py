@@ -168,13 +168,18 @@ class Membership:
         """Return why the sender of ``hello`` belongs to another cluster, or None if it belongs to this one."""
         if conflict := self._conflict(hello):
             return conflict
+        restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
         if _differ(hello.cluster_id, self._cluster_id):
+            if restored:
+                return (
+                    f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: one of them "
+                    f"{_OTHER_RESTORE}or the `peer` address leads to another cluster"
+                )
             return (
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
                 "correct the `peer` addresses, and give each cluster its own cluster_secret"
             )
         if _differ(hello.generation, self._generation):
-            restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
             return (
                 f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
                 f"{_OTHER_RESTORE if restored else ''}missed a `caserver recover import` (run it there with the "

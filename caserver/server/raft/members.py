@@ -74,7 +74,8 @@ class Members:
         self.changes = 0  # counts changes of the known facts
         self.addresses, self._journal = addresses, journal
         self._invited: dict[str, tuple[ServerAddress, float]] = {}  # with the monotonic end of the invitation
-        self._link_trouble_since: dict[str, float] = {}  # monotonic, by peer; exact to one report
+        # Monotonic, and exact to one report; by peer, and by whether this server's own link to it is up.
+        self._link_trouble_since: dict[tuple[str, bool], float] = {}
         self.is_lost = True  # no leader is known, so any first contact may help
         self._first = self.configuration = Configuration(0, {})
         self.servers: tuple[str, ...] = ()  # listed, sorted
@@ -197,7 +198,9 @@ class Members:
             self._send_list(peer)
         self._connect()
         now, since = self._clock.monotonic(), self._link_trouble_since
-        self._link_trouble_since = {peer: since.get(peer, now) for peer in self.addresses.link_kinds}
+        self._link_trouble_since = {
+            key: since.get(key, now) for key in map(self._trouble_of, self.addresses.link_kinds)
+        }
 
     def _send_list(self, peer: str) -> None:
         committed = self._committed()
@@ -233,16 +236,20 @@ class Members:
         else:  # only now: the first report of a peer may arrive before the link to it is up
             view.clock_ahead = view.keys = view.committed = None
 
+    def _trouble_of(self, peer: str) -> tuple[str, bool]:
+        """Failed attempts are one fault, although each address of a peer may fail in its own way."""
+        return peer, self.addresses.link_kinds.get(peer) is LinkKind.OUTBOUND_ONLY
+
     def link_fault(self, peer: str) -> LinkFault | None:
         """Return why a peer is not connected in both directions, if the evidence shows that it runs."""
         kind, now = self.addresses.link_kinds.get(peer), self._clock.monotonic()
-        lasted = now - self._link_trouble_since.get(peer, now)
+        lasted = now - self._link_trouble_since.get(self._trouble_of(peer), now)
         match kind:
             case LinkKind.INBOUND_ONLY if now - self.peers[peer].heard_at <= SILENT_SECONDS:  # otherwise it hangs
                 return LinkFault(kind, self._node, peer, str(self.addresses.claimed_by(peer)), lasted)
             case LinkKind.OUTBOUND_ONLY if lasted > ONE_WAY_SECONDS:
                 return LinkFault(kind, self._node, peer, str(self.addresses.of(self._node)), lasted)
-            case LinkKind.OTHER_SECRET | LinkKind.REFUSED:
+            case LinkKind.OTHER_SECRET | LinkKind.REFUSED | LinkKind.HANGS_UP:
                 return LinkFault(kind, self._node, peer, lasted=lasted)
         return None
 

@@ -90,6 +90,19 @@ async def test_a_replaced_server_with_a_wrong_secret(tmp_path):
         await Operator(place, copy, wrong(r"\bstart ca"), facts=[OWN_CLUSTER]).repair(STATUS)
 
 
+def test_a_server_that_puts_a_new_secret_first_too_early_does_not_call_the_others_down(tmp_path):
+    with real(tmp_path) as place:
+        odd = place.cluster.followers()[0]
+        others = " and ".join(node.name for node in place.cluster if node is not odd)
+        list_secrets(odd, keygen(), secret_of(odd))
+        place.restart(odd)
+
+        reason = fault_with(f"each of {others} answers, but closes the connections of {odd.name}", odd, "NoLeader")
+
+        assert "each must list the first secret of the other" in reason
+        assert ("start ca" in reason, "lost-majority" in reason) == (False, False)
+
+
 class Terminal:
     """A place without servers."""
 

@@ -163,6 +163,9 @@ async def test_the_list_of_hosts_tells_a_single_run_from_a_silent_agent(place):
 
 async def test_a_host_whose_next_single_run_is_overdue_gets_a_warning_before_its_leaf_expires(place):
     await place.run("caserver services set tool -ttl=30m")
+    fresh = await place.fleet.checked("fresh", "db", confirms=False)
+    await fresh.report(is_last=True)
+    await place.fleet.stop(fresh)
     await with_once(place)
     await place.wait(20 * 60)
     assert await findings(place) == []

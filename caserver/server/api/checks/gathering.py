@@ -117,9 +117,13 @@ class Gathering:
         """Read the conditions of the servers; return the names of those that have given none."""
         node = self._node
         request = ReadCondition(self._tries, names_methods=self._may(ACL_READ))
-        peers = node.log.leadership.peers
+        peers, leader = node.log.leadership.peers, node.log.leadership.leader
         is_known = self._facts.level >= request.operation.level
-        asking = [node.conditions.of_other(name, request) for name in sorted(peers) if is_known and peers[name]]
+        asking = [
+            node.conditions.of_other(name, request)
+            for name in sorted(peers)
+            if is_known and (peers[name] or name == leader)
+        ]
         answers = await asyncio.gather(node.conditions.own(request), *asking)
         self._facts.conditions = [condition for condition in answers if condition]
         return set(peers) - {condition.server for condition in self._facts.conditions}

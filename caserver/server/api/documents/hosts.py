@@ -136,6 +136,7 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         tuple[str, ...], Meta(description="In lists: services whose programs nothing reloads.")
     ] = ()
     runs_once: Annotated[bool, Meta(description="In lists: it is away, because its agent runs with -once.")] = False
+    is_overdue: Annotated[bool, Meta(description="With RunsOnce: a leaf is in the last tenth of its lifetime.")] = False
     lacks_leaf: Annotated[
         bool, Meta(description="In lists: it is connected, but no leaf or report of it is known.")
     ] = False
@@ -207,7 +208,7 @@ class HostsStatus(Document, frozen=True):
     gone: Annotated[Count, Meta(description="Hosts that have shut down, or that an operator has dismissed.")]
     unknown: Annotated[Count, Meta(description="Hosts whose presence is unknown, as just after an election.")]
     run_once: Annotated[
-        Count, Meta(description="Hosts between two runs with -once. No other count of absent hosts has them.")
+        Count, Meta(description="Hosts between two runs with -once, unless they are overdue. No other count has them.")
     ]
     matched: Count
     hosts: tuple[HostAnswer, ...]

@@ -148,6 +148,7 @@ def _listed(node: NodeView, survey: Survey, host: Host) -> HostAnswer:
         problems=problems,
         without_reload=tuple(sorted(survey.without_reload.get(host.id, ()))),
         runs_once=seen.presence is not Presence.CONNECTED and host.id in survey.evidence.single_run_hosts,
+        is_overdue=host.id in survey.evidence.overdue_hosts,
         confirmed=tuple(service for service in fine if in_effect[service]),
         written=tuple(service for service in fine if not in_effect[service]),
         settled_at={service: instant(at) if at else None for service, at in settled_at.items()} or None,

@@ -99,6 +99,10 @@ class _OtherServer(_Refused):
     kind = None
 
 
+class _NoHello(ConnectionError):
+    """The other end has closed the connection after the handshake."""
+
+
 class _Link(Struct, frozen=True, eq=False):
     """One authenticated connection."""
 
@@ -247,11 +251,12 @@ class Streams:
             try:
                 link, used = await self._reach(peer, address)
             except _Refused as exc:
-                addresses.failed(peer, f"{address}: {exc}", exc.kind or self._still_calls(peer, caller))
+                addresses.failed(peer, f"{address}: {exc}", self._still_calls(peer, caller) or exc.kind)
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                addresses.failed(peer, f"{address}: {_sentence(exc)}", self._still_calls(peer, caller))
+                kind = LinkKind.HANGS_UP if isinstance(exc, _NoHello) else self._still_calls(peer, caller)
+                addresses.failed(peer, f"{address}: {_sentence(exc)}", kind)
                 self._membership.lose(peer)
             else:
                 backoff.reset()
@@ -510,7 +515,7 @@ async def _first_frame(frames: Frames) -> bytes:
     try:
         return await frames.first()
     except (ConnectionError, EOFError) as exc:
-        raise ConnectionError(
+        raise _NoHello(
             "it closed the connection without a hello: its log says why, or it holds another cluster_secret"
         ) from exc
 

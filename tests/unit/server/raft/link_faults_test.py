@@ -50,3 +50,12 @@ def test_the_age_is_that_of_the_fault_and_not_that_of_the_link(lab):
 
         note(lab, None)
         lab.run(1.1, step=0.05)
+
+
+def test_after_a_repair_the_peer_gets_its_time_to_dial_back(lab):
+    note(lab, LinkKind.OTHER_SECRET)
+    lab.run(10, step=0.05)
+
+    note(lab, LinkKind.OUTBOUND_ONLY)
+
+    assert fault_of_c(lab) is None
