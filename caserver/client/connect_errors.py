@@ -80,6 +80,11 @@ def _why_untrusted(exc: ssl.SSLCertVerificationError) -> str:
 def _tls_remedy(exc: ssl.SSLError) -> str:
     if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
         return "set the wrong clock right, here or on the server; if both are right, replace its certificate"
+    if isinstance(exc, ssl.SSLEOFError):  # it has shown no certificate, so the CA file is not the cause
+        return (
+            "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
+            "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
+        )
     if "mismatch" in getattr(exc, "verify_message", ""):
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names. If that name is not yours, unset CASERVER_TLS_SERVER_NAME, also with CONSUL_ in place of CASERVER_"
     return (
