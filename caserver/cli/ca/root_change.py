@@ -34,6 +34,7 @@ _AFTERWARDS = (
     NoteCode.PARTNERS_DROP_ROOT,
     NoteCode.PODS_KEEP_OLD_ROOTS,
     NoteCode.SECRETS_LOAD_LATE,
+    NoteCode.REFUSAL_ADVISES,  # the refusal follows
 )  # no reason to stop
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
 _NOW = Flag(
