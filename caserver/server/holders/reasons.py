@@ -78,7 +78,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         ),
     ),
     Obstacle.CHECK_FAILED: (
-        "the program does not answer at the address in check, or no longer with TLS",
+        "the program does not answer at the address in check, or no longer with TLS, so its clients may fail now",
         outside(
             f"repair the program and its settings for TLS, or correct that address; if the port now has another protocol, remove check; {_LOG}"
         ),
