@@ -13,6 +13,10 @@ from caserver.common.net.tls_errors import NOT_TLS
 
 _OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _INTERCEPTS = "if the proxy intercepts TLS, exempt the servers from that"
+_CLOSED = (
+    "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
+    "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
+)
 
 
 class Cause(NamedTuple):
@@ -38,6 +42,8 @@ def cause_of(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
     if isinstance(exc, ssl.SSLError):
         return _tls_cause(exc)
     code, prefix, reason = dial_failure(exc)
+    if isinstance(exc, ConnectionResetError):  # it has closed the connection before it read our handshake
+        return Cause(ConnectionCode.HANDSHAKE_FAILED, f"dial {dialed}: {prefix}", reason + hint, _CLOSED)
     remedy = _dial_remedy(exc)
     proxy = ""
     if route.note:
@@ -81,10 +87,7 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
     if getattr(exc, "verify_code", 0) in _OUT_OF_DATE:
         return "set the wrong clock right, here or on the server; if both are right, replace its certificate"
     if isinstance(exc, ssl.SSLEOFError):  # it has shown no certificate, so the CA file is not the cause
-        return (
-            "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
-            "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
-        )
+        return _CLOSED
     if "mismatch" in getattr(exc, "verify_message", ""):
         return "use a name in the server's certificate as the address, or as -tls-server-name; with tls.auto, add yours to tls.names. If that name is not yours, unset CASERVER_TLS_SERVER_NAME, also with CONSUL_ in place of CASERVER_"
     return (
