@@ -24,7 +24,7 @@ PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
 RESTORED = "-restored"  # ends a generation that `server -restore` began
 _OTHER_RESTORE = (
-    "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config), "
+    "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config)"
 )
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
@@ -170,19 +170,15 @@ class Membership:
             return conflict
         restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
         if _differ(hello.cluster_id, self._cluster_id):
-            if restored:
-                return (
-                    f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: one of them "
-                    f"{_OTHER_RESTORE}or the `peer` address leads to another cluster"
-                )
+            just_restored = f"; only if you have just started one of them with -restore, it {_OTHER_RESTORE}"
             return (
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
-                "correct the `peer` addresses, and give each cluster its own cluster_secret"
+                f"correct the `peer` addresses, and give each cluster its own cluster_secret{just_restored if restored else ''}"
             )
         if _differ(hello.generation, self._generation):
             return (
                 f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
-                f"{_OTHER_RESTORE if restored else ''}missed a `caserver recover import` (run it there with the "
+                f"{_OTHER_RESTORE + ', ' if restored else ''}missed a `caserver recover import` (run it there with the "
                 "same exports), or lost its data (move the files out of its data_dir, and start it with -rejoin)"
             )
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)

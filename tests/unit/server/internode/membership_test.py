@@ -255,3 +255,13 @@ def test_a_learner_keeps_its_names_if_a_former_release_sends_none():
     learner.meet(hello)
 
     assert (learner.generation, learner.digest) == ("0", hello.names)
+
+
+@pytest.mark.parametrize("generation", ["1:abc", "1:abc-restored"])
+def test_another_cluster_is_named_before_any_advice_that_deletes_data(generation: str) -> None:
+    foreign = Membership(NAMES, cluster_id=OTHER).hello("n2", to="n1")
+
+    first, _, later = Membership(NAMES, generation, cluster_id=CLUSTER).check(foreign).partition("; only if")
+
+    assert first.endswith("correct the `peer` addresses, and give each cluster its own cluster_secret")
+    assert ("empty its data_dir" in later) == generation.endswith("-restored")
