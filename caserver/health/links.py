@@ -65,10 +65,11 @@ def repair_links(faults: Sequence[LinkFault], *, has_majority: bool) -> Remedy:
         return _share_secret(here, distrusted, has_majority=has_majority)
     if refused := [fault.peer for fault in faults if fault.kind is LinkKind.REFUSED]:
         return outside(f'do what the line "refused a peer" for {listed(refused)} says in the log of {here}')
-    peer = faults[0].peer
-    return outside(
-        f"compare cluster_secret on {here} and {peer}: each must list the first secret of the other"
-    ).otherwise(outside(f"read the log of {peer}"))
+    peers = listed([fault.peer for fault in faults])
+    compare = f"compare cluster_secret on {here} with that on {peers}: each must list the first secret of the other"
+    return outside(f"{compare}; correct the list, and reload that server").otherwise(
+        outside(f"read the log of {peers}")
+    )
 
 
 def _open_ports(faults: Sequence[LinkFault]) -> Remedy:

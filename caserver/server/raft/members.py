@@ -237,7 +237,7 @@ class Members:
             view.clock_ahead = view.keys = view.committed = None
 
     def _trouble_of(self, peer: str) -> tuple[str, bool]:
-        """Failed attempts are one fault, although each address of a peer may fail in its own way."""
+        """Return the key for the age of a fault. All failed attempts share one, because each address may fail in its own way."""
         return peer, self.addresses.link_kinds.get(peer) is LinkKind.OUTBOUND_ONLY
 
     def link_fault(self, peer: str) -> LinkFault | None:

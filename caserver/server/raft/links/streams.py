@@ -102,6 +102,12 @@ class _OtherServer(_Refused):
 class _NoHello(ConnectionError):
     """The other end has closed the connection after the handshake."""
 
+    def __init__(self, peer: str | None) -> None:
+        super().__init__(
+            "it closed the connection without a hello: its log says why, or it holds another cluster_secret"
+        )
+        self.peer = peer  # the name in its certificate
+
 
 class _Link(Struct, frozen=True, eq=False):
     """One authenticated connection."""
@@ -255,8 +261,8 @@ class Streams:
                 await asyncio.sleep(REFUSED_SECONDS)
                 continue
             except (OSError, EOFError, ValueError) as exc:
-                kind = LinkKind.HANGS_UP if isinstance(exc, _NoHello) else self._still_calls(peer, caller)
-                addresses.failed(peer, f"{address}: {_sentence(exc)}", kind)
+                kind = LinkKind.HANGS_UP if isinstance(exc, _NoHello) and exc.peer == peer else None
+                addresses.failed(peer, f"{address}: {_sentence(exc)}", self._still_calls(peer, caller) or kind)
                 self._membership.lose(peer)
             else:
                 backoff.reset()
@@ -441,11 +447,11 @@ class Streams:
         _tune(transport)
         if dialled is not None:
             transport.write(self._hello(dialled))
-        hello = Hello.decode(await _first_frame(frames))
-        if dialled is None:
-            transport.write(self._hello(hello.node))
         connection = transport.get_extra_info("ssl_object")
         peer = certified_name(connection)
+        hello = Hello.decode(await _first_frame(frames, peer))
+        if dialled is None:
+            transport.write(self._hello(hello.node))
         if peer is None:
             raise _Refused(hello.node, "its certificate names no server")
         if not self._identity.trusts(connection):  # its secret was dropped after the handshake began
@@ -510,14 +516,12 @@ def _refuse(_: bytes) -> None:
     raise Malformed("the server that was dialled must not send messages on this connection")
 
 
-async def _first_frame(frames: Frames) -> bytes:
+async def _first_frame(frames: Frames, peer: str | None) -> bytes:
     """Return the hello of the server that was dialled. It may refuse our certificate only now, after our handshake (TLS 1.3)."""
     try:
         return await frames.first()
     except (ConnectionError, EOFError) as exc:
-        raise _NoHello(
-            "it closed the connection without a hello: its log says why, or it holds another cluster_secret"
-        ) from exc
+        raise _NoHello(peer) from exc
 
 
 async def _listen(bind: Address) -> socket.socket:
