@@ -307,9 +307,7 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     total = status["Joined"]
     if away := status.get("Away"):
         absent = (host for host in status["Hosts"] if host.get("Presence") == "away")
-        hosts = [
-            host for host in absent if not host.get("Ephemeral") and (host.get("IsOverdue") or not host.get("RunsOnce"))
-        ]
+        hosts = [host for host in absent if not host.get("Ephemeral") and not _is_between_runs(host)]
         text = f"{away} of {total} {'is' if away == 1 else 'are'} offline{_host_names(hosts, away)}"
         yield finding("HostsAway", "hosts", text, _return_or_delete(hosts, away))
     if status["Silent"] and status.get("Unknown", total):  # without presence, only the logins tell
@@ -320,6 +318,11 @@ def _hosts_out_of_contact(status: HostsStatus, *, has_presence: bool) -> Iterato
     elif has_presence and (unknown := status.get("Unknown")) and not status["MissingSinceRestore"]:
         text = f"{unknown} of {total} may be offline, or may still reconnect; look again in a minute"
         yield finding("HostsAway", "hosts", text)
+
+
+def _is_between_runs(host: HostAnswer) -> bool:
+    """Return whether the status counts a host under ``RunOnce``, and not as away."""
+    return host.get("RunsOnce", False) and not host.get("IsOverdue") and len(host.get("Machines", ())) <= 1
 
 
 def _is_silent(host: HostAnswer, status: HostsStatus) -> bool:

@@ -29,13 +29,13 @@ if TYPE_CHECKING:
 
 _SHORTEN_WAIT = 7  # seconds; a workload agent may pause for 5 s before it lets a program load new files
 _WARNING_WAIT = 5  # seconds in which an operator can stop a withdrawal
-_AFTERWARDS = (
+_NO_REASON_TO_STOP = (
     NoteCode.BACK_UP_AFTERWARDS,
     NoteCode.PARTNERS_DROP_ROOT,
     NoteCode.PODS_KEEP_OLD_ROOTS,
     NoteCode.SECRETS_LOAD_LATE,
     NoteCode.REFUSAL_ADVISES,  # the refusal follows
-)  # no reason to stop
+)
 _REFUSED = (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN, HTTPStatus.CONFLICT)  # also by an older release or level
 _NOW = Flag(
     "now",
@@ -120,7 +120,7 @@ def _withdraw(parsed: Parsed, environ: Mapping[str, str], printer: PlanPrinter) 
 def _warn_first(api: API, root: str) -> list[Note]:
     plan = _prepare_withdrawal(api, root, "plan", Action("plan the withdrawal"))
     notes = notes_of(plan.get("Warnings"), plan.get("WarningCodes")) if plan else []
-    if lines := [f"  {note}" for note in notes if note.code not in _AFTERWARDS]:
+    if lines := [f"  {note}" for note in notes if note.code not in _NO_REASON_TO_STOP]:
         head = f"The withdrawal begins in {_WARNING_WAIT} s; press Ctrl-C to keep the root. Warnings:"
         complain("\n".join([head, *lines]))
         pause(_WARNING_WAIT)

@@ -77,10 +77,10 @@ def _state(service: ServiceStatus, problems: list[Straggler], now: datetime | No
     if total := service.get("HoldersBehind"):
         behind = service.get("Behind", [])
         return _where(state_of(cast("Straggler", behind[0])) if behind else HolderState.UPDATING, behind, total)
-    if now and datetime.fromisoformat(service["ExpiresAt"]) <= now:
-        return painted(HolderState.OFFLINE)  # no holder has come for the next leaf
-    is_known = "Failing" in service and not service["HoldersUnknown"]  # a server of release 0.3.0 gets no reports
-    return painted(HolderState.CURRENT) if is_known else paint("unknown", Colour.WARNING)
+    if "Failing" not in service or service["HoldersUnknown"]:  # a server of release 0.3.0 gets no reports
+        return paint("unknown", Colour.WARNING)
+    has_expired = now and datetime.fromisoformat(service["ExpiresAt"]) <= now  # no holder has come for the next leaf
+    return painted(HolderState.OFFLINE if has_expired else HolderState.CURRENT)
 
 
 def _where(state: str, named: Sequence[Holder | Straggler], total: int) -> str:

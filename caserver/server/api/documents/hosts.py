@@ -136,7 +136,9 @@ class HostAnswer(Document, frozen=True, kw_only=True, omit_defaults=True):
         tuple[str, ...], Meta(description="In lists: services whose programs nothing reloads.")
     ] = ()
     runs_once: Annotated[bool, Meta(description="In lists: it is away, because its agent runs with -once.")] = False
-    is_overdue: Annotated[bool, Meta(description="With RunsOnce: a leaf is in the last tenth of its lifetime.")] = False
+    is_overdue: Annotated[
+        bool, Meta(description="In lists: the leaf of a run with -once is in the last tenth of its lifetime.")
+    ] = False
     lacks_leaf: Annotated[
         bool, Meta(description="In lists: it is connected, but no leaf or report of it is known.")
     ] = False
