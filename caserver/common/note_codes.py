@@ -116,6 +116,7 @@ class NoteCode(StrEnum):
     REFUSAL_ADVISES = "RefusalAdvises", "commands"
     NO_ROOM_TO_CROSS_SIGN = "NoRoomToCrossSign", "root"
     MLDSA_DOES_NOT_CROSS_SIGN = "MLDSADoesNotCrossSign", "root"
+    WEAKER_KEY_STAYS = "WeakerKeyStays", "root"
     NOT_CROSS_SIGNED = "NotCrossSigned"
     OLD_ISSUER_NOT_YET_VALID = "OldIssuerNotYetValid", "root until"
     OLD_ISSUER_EXPIRED = "OldIssuerExpired", "root"

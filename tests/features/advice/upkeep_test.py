@@ -53,6 +53,17 @@ async def test_the_wait_for_a_rotation_names_the_repair(place):
     await Operator(place, *hands_at(web)).achieve("caserver holders -wait")
 
 
+@pytest.mark.parametrize(("key", "is_weak"), [("rsa 2048", True), ("ec 384", False)])
+async def test_an_undo_says_how_a_weaker_key_leaves_the_chains(place, key, is_weak):
+    await place.run("caserver config set PrivateKeyType={} PrivateKeyBits={}".format(*key.split()))
+    abandoned = place.fleet.state.active_root.id
+    await place.wait(40)
+
+    text = " ".join((await place.run("caserver rotate undo")).split())
+
+    assert (f"as long as it says; then run: caserver roots withdraw {abandoned}" in text) == is_weak
+
+
 async def test_servers_that_have_started_empty_do_not_know_the_token(place):
     place.token = UNKNOWN
     operator = Operator(place, facts=["token is right"], runbooks={"restore": None})

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
+from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
@@ -28,6 +29,7 @@ from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, link_ttl
 
 _FORCE = "ForceWithoutCrossSigning = true (-force-without-cross-signing)"
+_RSA_BITS_OF_LEVEL_3 = 3072  # the least that OpenSSL accepts at that security level
 
 
 class Bridge(Struct, frozen=True, kw_only=True):
@@ -146,7 +148,27 @@ def _first_choice(state: CAState, active: CARoot, new: Lineage, wanted: CAConfig
         return Given(links=given)
     # The longest leaf lifetime of all listed roots counts: the paths from older roots lead through this certificate.
     leaf_ttl = max(wanted.effective.leaf_ttl, *(root.leaf_ttl_max for root in state.roots))
-    return CrossSign(signer=old.signer, until=min(now + link_ttl(leaf_ttl), old.usable_until))
+    until = min(now + link_ttl(leaf_ttl), old.usable_until)
+    return CrossSign(signer=old.signer, until=until, warnings=_weaker_key(active, state.root(new.root_id)))
+
+
+def _weaker_key(active: CARoot, former: CARoot | None) -> tuple[Note, ...]:
+    """Warn that the return to a former root does not repair programs that refuse the key of the active one."""
+    if former is None or _is_short(former) or not _is_short(active):
+        return ()
+    note = Note(
+        NoteCode.WEAKER_KEY_STAYS,
+        f"new chains still contain the RSA {active.key_bits} key of the root {active.id[:ROOT_ID_SHOWN]}, which security level 3 of OpenSSL refuses",
+        root=active.id,
+    )
+    removal = (
+        run("rotate").then(outside("wait for the new leaves as long as it says")).then(run("roots withdraw", active.id))
+    )
+    return (note.with_remedy(removal.given("only if programs still fail after this change")),)
+
+
+def _is_short(root: CARoot) -> bool:
+    return root.key_type == "rsa" and root.key_bits < _RSA_BITS_OF_LEVEL_3
 
 
 def _given_links(old: Lineage, new: Lineage, now: int) -> tuple[str, ...] | None:
