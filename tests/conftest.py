@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import os
+import re
 import shutil
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
@@ -49,6 +50,8 @@ settings.register_profile(
 )
 settings.load_profile("steady")
 
+_OF_CLIENTS = re.compile(r"(CASERVER|CONSUL)_(HTTP_|CLIENT_|TLS_|CACERT|CAPATH)")
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     skips.add_option(parser)
@@ -62,6 +65,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(durations.Durations(config))
     gc.set_threshold(20_000)  # each full collection scans all modules and thousands of tests
     os.environ["SSL_CERT_FILE"] = os.devnull  # no test needs public roots, which aiohttp parses twice in every server
+    for name in [*filter(_OF_CLIENTS.match, os.environ)]:  # in an admin shell, tests would call the real cluster
+        del os.environ[name]
     # By default, structlog draws a traceback with rich, which blocks the event loop for seconds.
     structlog.get_config()["processors"][-1].exception_formatter = structlog.dev.plain_traceback
 
