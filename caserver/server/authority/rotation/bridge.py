@@ -158,11 +158,15 @@ def _weaker_key(active: CARoot, former: CARoot | None) -> tuple[Note, ...]:
         return ()
     note = Note(
         NoteCode.WEAKER_KEY_STAYS,
-        f"new chains still contain the RSA {active.key_bits} key of the root {active.id[:ROOT_ID_SHOWN]}, which security level 3 of OpenSSL refuses",
+        f"new chains still contain the RSA {active.key_bits} key of the root {active.id[:ROOT_ID_SHOWN]}, and security level 3 of OpenSSL refuses such a key",
         root=active.id,
     )
+    if former.below or not former.custody.is_generated:  # `rotate` would give up the operator's own root
+        return (note,)
     removal = (
-        run("rotate").then(outside("wait for the new leaves as long as it says")).then(run("roots withdraw", active.id))
+        run("rotate")
+        .then(outside("wait for the time that it prints for new leaves"))
+        .then(run("roots withdraw", active.id))
     )
     return (note.with_remedy(removal.given("only if programs still fail after this change")),)
 
