@@ -283,7 +283,7 @@ def _left_by_revocation(state: CAState, now: int) -> list[Fault]:
     if job is None or now >= until:
         return []
     kept = (root for root in state.roots if root.create_index < job.ended_index)
-    if not any(root.below or not root.custody.is_generated for root in kept):
+    if not any(root.is_given for root in kept):
         return []
     reason = f"stolen leaves may work until {format_time(until)}, because they lead to a root that caserver has not generated"
     return [Fault("StolenLeavesValid", reason)]

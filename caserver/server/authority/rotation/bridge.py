@@ -161,7 +161,7 @@ def _weaker_key(active: CARoot, former: CARoot | None) -> tuple[Note, ...]:
         f"new chains still contain the RSA {active.key_bits} key of the root {active.id[:ROOT_ID_SHOWN]}, and security level 3 of OpenSSL refuses such a key",
         root=active.id,
     )
-    if former.below or not former.custody.is_generated:  # `rotate` would give up the operator's own root
+    if former.is_given:  # `rotate` would give up the operator's own root
         return (note,)
     removal = (
         run("rotate")

@@ -170,7 +170,7 @@ def _must_stay(state: CAState, root: CARoot) -> bool:
     """Return whether only an operator may give up a root: others may trust it, and a withdrawal would bar it."""
     if root.distrusted_at is not None or (state.revocation and root.id in state.revocation.compromised):
         return False
-    return bool(root.below) or not root.custody.is_generated or (root.active and not is_replaceable(state))
+    return root.is_given or (root.active and not is_replaceable(state))
 
 
 def roots_to_go(state: CAState, now: int) -> list[CARoot]:

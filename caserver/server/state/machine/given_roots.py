@@ -57,5 +57,5 @@ def spent_certificates(state: CAState) -> set[str]:
 
 
 def _given(state: CAState) -> Iterator[CARoot | BarredRoot]:
-    yield from (root for root in state.roots if root.below or not root.custody.is_generated)
+    yield from (root for root in state.roots if root.is_given)
     yield from (root for root in (() if state.removals is UNSET else state.removals.roots) if root.below)

@@ -133,6 +133,11 @@ class CARoot(Value, frozen=True):
             return Custody(held, held, self.own)
         return Custody(Keeper.PROVIDER, Keeper.PROVIDER if held is Keeper.NOBODY else held, self.own)
 
+    @property
+    def is_given(self) -> bool:
+        """Whether it was not generated here, so that others may trust it, too."""
+        return bool(self.below) or not self.custody.is_generated
+
     def with_below(self, *pems: str) -> CARoot:
         """Return this root with more certificates in ``below``."""
         below = (*(each for each in self.below or () if each not in pems), *dict.fromkeys(pems))
