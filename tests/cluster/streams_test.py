@@ -278,6 +278,21 @@ async def test_both_ends_of_a_one_way_link_know_its_direction_until_it_ends() ->
         assert not seen_by_n1.link_kinds
 
 
+async def test_a_peer_that_calls_and_hangs_up_after_the_handshake_is_not_behind_a_firewall() -> None:
+    context = NodeIdentity(KEYRING, "n2").server_context()
+    closing = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=context)
+    async with closing, running("n1") as (cluster, (n1,)):
+        _, writer = await linked(n1)
+        seen = n1.streams._addresses
+        await until(lambda: seen.link_kinds.get("n2") is LinkKind.INBOUND_ONLY)
+
+        cluster.addresses["n2"] = ServerAddress(*closing.sockets[0].getsockname())
+        await until(lambda: "without a hello" in seen.faults["n2"])
+
+        assert seen.link_kinds["n2"] is LinkKind.HANGS_UP
+        writer.transport.abort()
+
+
 async def test_an_unlisted_server_and_the_one_that_refuses_it_name_the_difference() -> None:
     names = (*NAMES, "n9")
     with capture_logs() as logs:

@@ -170,7 +170,7 @@ class Membership:
             return conflict
         restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
         if _differ(hello.cluster_id, self._cluster_id):
-            just_restored = f"; only if you have just started one of them with -restore, it {_OTHER_RESTORE}"
+            just_restored = f"; only if you are restoring both as one cluster, one of them {_OTHER_RESTORE}"
             return (
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
                 f"correct the `peer` addresses, and give each cluster its own cluster_secret{just_restored if restored else ''}"

@@ -262,7 +262,7 @@ class Streams:
                 continue
             except (OSError, EOFError, ValueError) as exc:
                 kind = LinkKind.HANGS_UP if isinstance(exc, _NoHello) and exc.peer == peer else None
-                addresses.failed(peer, f"{address}: {_sentence(exc)}", self._still_calls(peer, caller) or kind)
+                addresses.failed(peer, f"{address}: {_sentence(exc)}", kind or self._still_calls(peer, caller))
                 self._membership.lose(peer)
             else:
                 backoff.reset()
