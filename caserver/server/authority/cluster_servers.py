@@ -34,6 +34,7 @@ from caserver.server.operations.cluster import (
 from caserver.server.operations.former_health import as_details, as_pairs
 from caserver.server.operations.health import ProblemsRead, ReadProblems
 from caserver.server.operations.table import Handlers
+from caserver.server.raft.members import SILENT_SECONDS
 from caserver.server.raft.ports import AddServer, ChangeAnswer, NotCommitted, OutcomeUnknown, RemoveServer, Verdict
 from caserver.server.raft.status import PeerStatus, RaftStatus
 from caserver.server.replication.log import Log, Raft
@@ -213,7 +214,9 @@ def _wrong_clocks(status: RaftStatus) -> list[Fault]:
 
 
 def _server(status: RaftStatus, name: str, peer: PeerStatus, now: float) -> ServerStatus:
-    in_contact = peer.last_contact is not None and peer.last_contact <= status.contact_max
+    has_heartbeats = status.leadership.leader in {name, status.leadership.node}  # followers exchange only reports
+    contact_max = status.contact_max if has_heartbeats else max(status.contact_max, SILENT_SECONDS)
+    in_contact = peer.last_contact is not None and peer.last_contact <= contact_max
     keeps_up = not status.leadership.is_leader or peer.last_index >= status.last_index - TRAILING_MAX
     return ServerStatus(
         name=name,

@@ -4,6 +4,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from caserver.errors import InvalidRequest, NotLeader, RateLimited, Unavailable
 from caserver.server.acl.permissions import Caller
@@ -181,6 +182,22 @@ def test_a_server_is_healthy_while_it_answers_and_keeps_up(peer: dict[str, objec
 
     assert (own.name, own.healthy, own.stable_since, other.stable_since) == ("n1", True, 940, 995)
     assert other.healthy is healthy
+
+
+def test_a_follower_expects_heartbeats_only_from_its_leader() -> None:
+    peers = {name: replace(HEALTHY, last_contact=silence) for name, silence in {"n1": 0.9, "n3": 0.9, "n4": 4}.items()}
+    status = RaftStatus(
+        leadership=Leadership(node="n2", leader="n1", term=3, is_leader=False),
+        last_index=1000,
+        last_term=3,
+        commit_index=1000,
+        applied_index=1000,
+        running_for=60.0,
+        contact_max=0.3,
+        peers=peers,
+    )
+
+    assert [each.name for each in servers(status, now=1000.0).servers if each.healthy] == ["n2", "n3"]
 
 
 def test_every_request_is_an_operation_with_a_handler() -> None:
