@@ -41,25 +41,24 @@ if TYPE_CHECKING:
 
 
 def _list_servers(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    configuration, reports = _read_servers(API(parsed, environ))
+    configuration, reports, is_led = _read_servers(API(parsed, environ))
     known = {report["Name"]: report for report in reports}
-    has_leader = any(server["Leader"] for server in configuration["Servers"])
     servers: list[ListedServer] = []
     for server in configuration["Servers"]:
         report = known.get(server["Node"])
         release = report["Version"] if report else ""
-        servers.append({**server, "Health": _health(report, has_leader=has_leader), "Release": release})
-    listing = _listing(escaped(servers), has_reports=bool(reports))
+        servers.append({**server, "Health": _health(report, is_led=is_led), "Release": release})
+    listing = _listing(escaped(servers), has_reports=bool(reports), is_led=is_led)
     show_list(parsed, {**configuration, "Servers": servers}, lambda _: peer_table(configuration), lambda _: listing)
 
 
-def _read_servers(api: API) -> tuple[RaftConfiguration, list[ServerHealth]]:
-    """Return the servers and their health. Without a leader, the server that answers gives its own view."""
+def _read_servers(api: API) -> tuple[RaftConfiguration, list[ServerHealth], bool]:
+    """Return the servers, their health, and whether the leader has answered. Otherwise this is the view of one server."""
     if api.ask(_LISTING, routes.GET_STATUS_LEADER):
         with suppress(CommandFailed):  # the leader may just have failed; the second call reports any other error
-            return api.ask(_LISTING, routes.GET_OPERATOR_RAFT_CONFIGURATION), _read_health(api, {})
+            return api.ask(_LISTING, routes.GET_OPERATOR_RAFT_CONFIGURATION), _read_health(api, {}), True
     stale = {"stale": ""}
-    return api.ask(_LISTING, routes.GET_OPERATOR_RAFT_CONFIGURATION, query=stale), _read_health(api, stale)
+    return api.ask(_LISTING, routes.GET_OPERATOR_RAFT_CONFIGURATION, query=stale), _read_health(api, stale), False
 
 
 def _read_health(api: API, query: Mapping[str, str]) -> list[ServerHealth]:
@@ -72,15 +71,15 @@ def _read_health(api: API, query: Mapping[str, str]) -> list[ServerHealth]:
     return health.get("Servers", [])
 
 
-def _health(server: ServerHealth | None, *, has_leader: bool) -> str:
+def _health(server: ServerHealth | None, *, is_led: bool) -> str:
     if server is None:
         return "unknown"
     if server["SerfStatus"] != "alive":
         return "unreachable"
-    return "ok" if server["Healthy"] and has_leader else "behind" if has_leader else "running"
+    return "ok" if server["Healthy"] and is_led else "behind" if is_led else "running"
 
 
-def _listing(servers: list[ListedServer], *, has_reports: bool) -> Listing:
+def _listing(servers: list[ListedServer], *, has_reports: bool, is_led: bool) -> Listing:
     colours = {"ok": Colour.GOOD, "unreachable": Colour.BAD}
     rows = (
         (
@@ -93,8 +92,9 @@ def _listing(servers: list[ListedServer], *, has_reports: bool) -> Listing:
         for each in servers
     )
     notes, voters = [], [each for each in servers if each["Voter"]]
-    if not any(each["Leader"] for each in servers):
-        notes.append("The server that has answered knows no leader, so it signs nothing. This list is its own view.")
+    if not is_led:
+        lack = "gets no answer from the leader" if any(each["Leader"] for each in servers) else "knows no leader"
+        notes.append(f"The server that has answered {lack}, so it signs nothing. This list is its own view.")
     elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
         notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
     unlisted = [each for each in servers if has_reports and each["Health"] == "unknown" and not each["Voter"]]
