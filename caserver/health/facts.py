@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.health.faults import Fault
-from caserver.health.links import LinkFault
+from caserver.health.links import LinkFault, LinkKind
 from caserver.pki.checks import Check
 
 if TYPE_CHECKING:
@@ -64,6 +64,7 @@ class Condition(NamedTuple):
     datacenter: str = ""  # the same
     former_datacenter: str = ""  # while leaves from before a change of its datacenter can be valid
     link_faults: tuple[LinkFault, ...] = ()  # release 0.5.0 tells none
+    hosts_of_servers: tuple[tuple[str, str], ...] = ()  # name and host, as it tells them to hosts; the same
 
 
 class ManagementToken(NamedTuple):
@@ -127,6 +128,7 @@ class Facts:
     conditions: Sequence[Condition] = ()  # that of the server that answers is the first
     clocks: Mapping[str, float] = field(default_factory=dict)  # server -> seconds ahead of the one that answers
     restricted: Mapping[str, Fault] = field(default_factory=dict)  # server -> why it would not sign for the caller
+    heard: Sequence[str] = ()  # servers that are healthy in the view of the one that answers
     silent: Sequence[str] = ()  # servers that seem healthy, but have not told their condition
     unasked: Sequence[str] = ()  # the same below cluster level 5, if their credentials can differ
     unread: dict[str, Gap] = field(default_factory=dict)  # by subject
@@ -144,8 +146,19 @@ class Facts:
     @property
     def link_faults(self) -> dict[str, LinkFault]:
         """By peer, as the server sees them whose view ``health`` is: the leader, or otherwise the server that answers."""
-        witnesses = [each for each in self.conditions if each.is_leader and self.is_led] or self.conditions[:1]
-        return {fault.peer: fault for each in witnesses for fault in each.link_faults}
+        leader = next((each["Name"] for each in self.servers if each["Leader"] and self.is_led), "")
+        witnesses = [each for each in self.conditions if each.server == leader and each.is_complete]
+        # Without the leader's evidence, the server that answers still knows which servers run.
+        running = self.heard if leader and not witnesses else ()
+        faults = [LinkFault(LinkKind.ELSEWHERE, leader, name) for name in running if name != leader]
+        faults += (fault for each in witnesses or self.conditions[:1] for fault in each.link_faults)
+        return {fault.peer: fault for fault in faults}
+
+    @property
+    def cut_off(self) -> set[str]:
+        """The servers whose requests to the leader fail."""
+        told = (each for each in self.conditions if any(fault.code == "LeaderUnreachable" for fault in each.faults))
+        return {each.server for each in (*told, *(self.conditions[:1] if self.leader_fault else ()))}
 
     @property
     def problems_of_ca(self) -> Sequence[Degradation]:

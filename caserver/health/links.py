@@ -17,6 +17,7 @@ class LinkKind(StrEnum):
     HANGS_UP = auto()  # it has shown a certificate of this cluster, and then ends the connection
     INBOUND_ONLY = auto()  # it connects to this server, but this server cannot connect to it
     OUTBOUND_ONLY = auto()  # this server connects to it, but it does not connect to this server
+    ELSEWHERE = auto()  # it is connected to a third server, which cannot ask this one for the cause
 
 
 class LinkFault(NamedTuple):
@@ -42,6 +43,7 @@ class LinkFault(NamedTuple):
             LinkKind.HANGS_UP: f"answers, but closes the connections of {self.here}",
             LinkKind.INBOUND_ONLY: f"runs, but {self.here} cannot connect to it at {self.address}",
             LinkKind.OUTBOUND_ONLY: f"runs, but does not connect to {self.here} at {self.address}",
+            LinkKind.ELSEWHERE: f"runs, but is not connected to {self.here}",
         }[self.kind]
 
 
@@ -66,8 +68,11 @@ def repair_links(faults: Sequence[LinkFault], *, has_majority: bool) -> Remedy:
     if refused := [fault.peer for fault in faults if fault.kind is LinkKind.REFUSED]:
         return outside(f'do what the line "refused a peer" for {listed(refused)} says in the log of {here}')
     peers = listed([fault.peer for fault in faults])
+    if faults[0].kind is LinkKind.ELSEWHERE:
+        firewall = outside(f"check that the firewalls pass connections between {here} and {peers}, in both directions")
+        return firewall.otherwise(outside(f"read why the connection fails in the logs of {here} and {peers}"))
     compare = f"compare cluster_secret on {here} with that on {peers}: each must list the first secret of the other"
-    return outside(f"{compare}; correct the list, and reload that server").otherwise(
+    return outside(f"{compare}; add the missing secret, and reload the server whose list you have changed").otherwise(
         outside(f"read the log of {peers}")
     )
 

@@ -61,7 +61,7 @@ READY_CODES = {
         grace=GRACE,
     ),
     "ServerUnreachable": Code(
-        "A server is not connected to the leader in both directions, or hangs.",
+        "A server is not connected to the leader in both directions, cannot connect to its forward port, or hangs.",
         outside("start {server}, or restart it if it hangs").otherwise(SERVER_DOWN),
         grace=GRACE,
     ),

@@ -15,7 +15,7 @@ from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.text.times import format_time
 from caserver.health.codes import is_in_ready, usual_remedy
 from caserver.health.faults import Fault
-from caserver.health.links import LinkFault, repair_links
+from caserver.health.links import repair_links
 from caserver.health.quorum import Member, no_leader
 from caserver.health.ready_codes import ELECTION_GRACE
 from caserver.remedies import outside, run
@@ -57,12 +57,13 @@ class Health:
         expiries: Callable[[], Sequence[Expiry]],
         misunderstanding: Callable[[], str] = str,
         needs_https: Callable[[], bool] = bool,
+        cut_off: Callable[[], Fault | None] = lambda: None,
     ) -> None:
         """``certificate`` returns the validity of the certificate of the HTTPS listeners.
 
         ``faults`` returns what the other parts of the server tell everybody, ``expiries`` what expires.
         ``misunderstanding`` returns why requests to the leader are unreadable, if they are. ``needs_https`` returns whether
-        other machines get leaves only over HTTPS.
+        other machines get leaves only over HTTPS. ``cut_off`` returns why no request reaches the leader.
         """
         self._log = log
         self._raft = raft
@@ -73,6 +74,7 @@ class Health:
         self._expiries = expiries
         self._misunderstanding = misunderstanding
         self._needs_https = needs_https
+        self._cut_off = cut_off
         self._started_at = clock.monotonic()
         self._leaderless_since: float | None = float("-inf")  # monotonic; None while a leader is known
 
@@ -176,7 +178,7 @@ class Health:
 
     def _can_serve(self, faults: Sequence[Fault]) -> bool:
         leadership, codes = self._log.leadership, {fault.code for fault in faults}
-        if not leadership.is_listed or leadership.excluded or self._misunderstanding() or _link_to_leader(leadership):
+        if not leadership.is_listed or leadership.excluded or self._misunderstanding() or self._of_leader():
             return False
         if codes & {"LogStalled", "KeyNotHeld"} or ("CertificateInvalid" in codes and self._needs_https()):
             return False
@@ -192,18 +194,24 @@ class Health:
             down = (name for name, connected in leadership.peers.items() if not connected)
             reasons |= dict.fromkeys(down, "is not connected to the leader")
             return [_unreachable(name, reason, leadership) for name, reason in sorted(reasons.items())]
-        if link := _link_to_leader(leadership):
-            return [
-                Fault(
-                    "ServerUnreachable", f"the leader {link.peer} {link.text}", repair_links([link], has_majority=False)
-                )
-            ]
+        if fault := self._of_leader():
+            return [fault]
         if leadership.is_voter:
             return []
         remedy = (
             outside("do not stop another server until then") if leadership.leader else _no_leader(leadership).remedy
         )
         return [Fault("NotAVoter", "this server has no vote until it has caught up with a leader", remedy)]
+
+    def _of_leader(self) -> Fault | None:
+        """Return why this follower has long been unable to answer its leader, or to send it requests."""
+        leadership = self._log.leadership
+        link = leadership.link_faults.get(leadership.leader or "")
+        if link and link.lasted >= LEADERLESS_MAX:
+            remedy = repair_links([link], has_majority=False)
+            return Fault("ServerUnreachable", f"the leader {link.peer} {link.text}", remedy)
+        fault = self._cut_off()
+        return fault._replace(code="ServerUnreachable") if fault else None  # `ready` keeps to its released codes
 
 
 def _is_listed(_: CAState, leadership: Leadership) -> bool:
@@ -253,12 +261,6 @@ def _member(name: str, leadership: Leadership) -> Member:
     is_silent = name in _silent(leadership)
     is_connected = is_linked and not (is_silent or fault)
     return Member(name, is_connected, name in leadership.learners, fault, may_hang=is_linked and is_silent)
-
-
-def _link_to_leader(leadership: Leadership) -> LinkFault | None:
-    """Return why this follower has long been unable to answer its leader. It counts for no majority, and its state may be old."""
-    link = leadership.link_faults.get(leadership.leader or "")
-    return link if link and link.lasted >= LEADERLESS_MAX else None
 
 
 def _unlisted(leadership: Leadership) -> Fault:

@@ -62,7 +62,7 @@ class Conditions:
         self._of_server = of_server
         self.of_state = of_state
         self._clock = clock
-        self._leader_trial = LeaderTrial(log, leader=leader, clock=clock)
+        self.leader_trial = LeaderTrial(log, leader=leader, clock=clock)
         self.handlers: Handlers = {ReadCondition: self._answer}
 
     async def own(self, request: ReadCondition) -> Condition:
@@ -90,7 +90,14 @@ class Conditions:
             datacenter=settings.datacenter,
             former_datacenter=self._former_datacenter(),
             link_faults=tuple(self._log.leadership.link_faults.values()),
+            hosts_of_servers=self._hosts_of_servers(),
         )
+
+    def _hosts_of_servers(self) -> tuple[tuple[str, str], ...]:
+        """Return the host of this server, and that at which each connected peer has answered."""
+        leadership = self._log.leadership
+        connected = {leadership.node, *(name for name, is_linked in leadership.peers.items() if is_linked)}
+        return tuple((name, each.host.lower()) for name, each in leadership.addresses.items() if name in connected)
 
     def _former_datacenter(self) -> str:
         """Return the datacenter before the latest change, as long as leaves with it can be valid."""
@@ -129,7 +136,7 @@ class Conditions:
 
     async def _answer(self, caller: Caller, request: ReadCondition) -> ConditionRead:
         """Add the way to the leader. A server that judges the cluster itself tries that way with its own requests."""
-        own, faults = await asyncio.gather(self.own(request), self._leader_trial.faults())
+        own, faults = await asyncio.gather(self.own(request), self.leader_trial.faults())
         own = own._replace(faults=(*own.faults, *faults))
         asker = self._log.leadership.releases.get(caller.source)
         former = former_health.Condition.of(own)

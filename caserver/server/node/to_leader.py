@@ -127,6 +127,7 @@ class LeaderClient:
         self._unreadable: _Unreadable | None = None
         self._late_since = -inf  # monotonic; the first late leaves of an overload
         self._late_at = -inf  # the last ones
+        self.undelivered = asyncio.Event()  # a request has not reached the leader; ``LeaderTrial`` clears it
 
     @property
     def misunderstanding(self) -> str:
@@ -269,9 +270,13 @@ class LeaderClient:
             await wait_at_most(self._clock, _REROUTE_AFTER, shielded(send))
             if not send.done() and await first(send, self._log.changed(route, seen)) is not send:
                 raise CommitUnknown(f"{leader} lost the leadership before it answered")
-            return self._decode(leader, frame, send.result())
+            answer = send.result()
+        except NotLeader:
+            self.undelivered.set()
+            raise
         finally:
             send.cancel()
+        return self._decode(leader, frame, answer)
 
     async def _hold(self, caller: Caller, request: Request[Any], *, first: Unavailable, until: float) -> Answer:
         """Retry within the limits of held requests. A write is held even if its client disconnects."""

@@ -155,8 +155,10 @@ class Gathering:
         self.shown.health, _ = await asyncio.gather(operator.health_of(node, found), self._read_forecast(expiries))
         facts.health = _plain(self.shown.health)
         facts.is_led = True
-        peers = (await node.raft.status()).peers
+        status = await node.raft.status()
+        peers = status.peers
         facts.clocks = {name: peer.clock_ahead for name, peer in peers.items() if peer.listed and peer.connected}
+        facts.heard = [each.name for each in servers(status, now=node.clock.now().timestamp()).servers if each.healthy]
         if node.log.state.cleanups:
             facts.cleanups = _plain(Cleanups.from_attributes(await self._ask_leader(ReadCleanups())))["Cleanups"]
         if is_unfinished(node.log.state):

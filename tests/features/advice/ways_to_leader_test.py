@@ -1,0 +1,55 @@
+"""The servers run and replicate, but an address or a port between them is wrong."""
+
+import json
+from functools import partial
+
+import pytest
+
+from tests.testkit.operator.obeying import DOCTOR, Hand, Operator
+from tests.testkit.operator.real import real
+from tests.testkit.operator.terminal import typed
+from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, free_ports, give_back, wait_for
+from tests.testkit.processes.mixed_cluster import linked
+
+pytestmark = pytest.mark.slow
+READY = "/v1/status/ready"
+
+
+def restart_with_block(place, node, peer, **block):
+    config = json.loads(node.config_file.read_text())
+    config["peer"][peer.name] |= block
+    node.config_file.write_text(json.dumps(config))
+    place.restart(node)
+
+
+async def test_a_wrong_own_address_is_named_although_the_others_know_the_right_one(tmp_path):
+    with real(tmp_path, bind_addr=LOOPBACK) as place:
+        odd = place.cluster.followers()[1]
+        restart_with_block(place, odd, odd, address="127.0.0.4")
+        linked(place.cluster)
+        correct = partial(restart_with_block, place, odd, odd, address=LOOPBACK)
+        operator = Operator(place, Hand(f"at which hosts reach {odd.name}", correct), untrue=["addresses.https"])
+
+        await operator.repair(DOCTOR)
+
+        assert f"127.0.0.4 on {odd.name}" in operator.diary[0]
+
+
+async def test_a_follower_that_cannot_forward_says_so_everywhere(tmp_path):
+    with real(tmp_path, performance={"raft_multiplier": 2, "rpc_hold_timeout": "2s"}) as place:
+        leader, follower = place.cluster.leader(), place.terminal
+        environ = {"CONSUL_HTTP_ADDR": follower.url, "CONSUL_HTTP_TOKEN": MANAGEMENT}
+        (closed,) = free_ports(1)
+        restart_with_block(place, follower, leader, forward_port=closed)
+        wait_for("the leader", lambda: follower.get("/v1/status/leader").json() or None)
+
+        listing = typed(["cluster"], environ).text
+        place.cluster.wait_for_log("cannot send requests to the leader", follower)
+        ready = follower.get(READY)
+
+        assert ("gets no answer from the leader" in listing, " ok " in listing) == (True, False), listing
+        assert (ready.status, f"let {follower.name} reach the forward port" in ready.text) == (503, True)
+        correct = partial(restart_with_block, place, follower, leader, forward_port=leader.forward_port)
+        hands = Hand("reach the forward port", lambda: None), Hand("undo any change of forward_port", correct)
+        await Operator(place, *hands, untrue=["falls behind", "next failure stops"]).repair()
+        give_back([closed])
