@@ -39,6 +39,7 @@ class Check(NamedTuple):
     subject: str = ""  # if a finding concerns one server, holder, certificate or folder
     command: str = ""  # the command that completes the repair
     commands: tuple[str, ...] = ()  # all commands in the remedy that call the servers
+    needs_reload: bool = False  # the problem ends when the program loads a leaf and the roots of the present CA
 
     def with_remedy(self, remedy: Remedy) -> Check:
         """Return the check with this remedy."""
@@ -86,7 +87,8 @@ def as_documents(checks: Iterable[Check]) -> list[CheckDocument]:
 
 def fault_of_own_leaf(problem: str, fault: Check, now: datetime) -> Check:
     """Return the failure of a connection to a peer, with the remedy for a fault in the leaf that we have presented."""
-    return fault._replace(name="peer", result=f"{problem}, and the fault is in -cert: {fault.result}", fails_at=now)
+    result = f"{problem}, and the fault is in -cert: {fault.result}"
+    return fault._replace(name="peer", result=result, fails_at=now, needs_reload=False)
 
 
 def check_clock(here: datetime, server: datetime) -> Check:

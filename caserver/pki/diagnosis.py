@@ -345,12 +345,11 @@ def _check_chain(
     if own is None:
         issuer = leaf.issuer.rfc4514_string()
         problem = f"this CA no longer knows the issuer {issuer}: its root was removed, or the chain is incomplete"
-        return Check("chain", problem + bundle.unless_namesake, fails_at=now).with_remedy(renewal)
+        return Check("chain", problem + bundle.unless_namesake, fails_at=now, needs_reload=True).with_remedy(renewal)
     for root in bundle.roots:  # a withdrawal also removes the roots that have cross-signed the distrusted one
         if root.id in bundle.distrusted and own in (root, *bundle.accepting([load_certificate(root.pem)], known, now)):
-            return Check(
-                "chain", f"services reject the leaf after the withdrawal of the distrusted {root}"
-            ).with_remedy(renewal)
+            problem = f"services reject the leaf after the withdrawal of the distrusted {root}"
+            return Check("chain", problem, needs_reload=True).with_remedy(renewal)
     accepting = bundle.accepting([leaf], sent, now)
     roots = [load_certificate(root.pem) for root in bundle.roots]
     whole = one_path(
@@ -481,7 +480,8 @@ def check_acceptance(
     remedy = (
         "read the log of the service, and check that its settings for TLS allow the curve and key type of your leaf"
     )
-    if not (reason := getattr(error, "reason", None) or "").endswith(_ALERTS_OF_SETTINGS):
+    reason = getattr(error, "reason", None) or ""
+    if may_be_stale := not reason.endswith(_ALERTS_OF_SETTINGS):
         stale = "the service may have a stale trust bundle: let it fetch /v1/connect/ca/roots again, or restart it"
         remedy = stale if reason.endswith("UNKNOWN_CA") else f"read the log of the service; {stale}"
-    return Check("peer", problem, cause.remedy if cause else remedy, now)
+    return Check("peer", problem, cause.remedy if cause else remedy, now, needs_reload=may_be_stale and not cause)

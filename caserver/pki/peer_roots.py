@@ -244,12 +244,13 @@ def _outdated(active: Root, needed: Chain, now: datetime) -> Check:
     spans = ((each.not_valid_before_utc, each.not_valid_after_utc) for each in needed)
     ends = [min(end, start + max(OVERLAP_MIN, (end - start) * 2 / 3)) for start, end in spans]
     problem = f"the service has not loaded the active {active}, and rejects leaves without a cross-signed certificate"
-    return Check(_NAME, problem, _RESTART, min(ends, default=now))
+    return Check(_NAME, problem, _RESTART, min(ends, default=now), needs_reload=True)
 
 
 def _removed(name: str) -> Check:
     problem = f"the service still trusts a root that the CA has withdrawn or removed: {name}"
-    return Check(_NAME, problem, f"{_RESTART}. Just after a restore, wait: agents keep a lost root for two minutes")
+    remedy = f"{_RESTART}. Just after a restore, wait: agents keep a lost root for two minutes"
+    return Check(_NAME, problem, remedy, needs_reload=True)
 
 
 def with_wrong_signature(leaf: x509.Certificate) -> x509.Certificate:

@@ -5,7 +5,7 @@ Begin with the file of a command, such as ``rotate``. The rules of health are in
 * ``status``: whether anything is wrong. ``verdict``: its requests. ``status_screen``: its layout.
   ``next_step``: its last line. ``status_watch``: ``-watch``.
 * ``doctor``: checks the whole CA. ``doctor_printer``: its lines. ``doctor_subjects``: ``-tls``, ``-cert`` and ``-csr``.
-  ``doctor_partner``: the leaf of a partner. ``doctor_trial``: ``-trial``.
+  ``doctor_partner``: the leaf of a partner. ``doctor_trial``: ``-trial``. ``doctor_reloads``: the wait for a planned reload.
   ``first_election``, ``outcome``: its waits for a new cluster and for pending faults.
 * ``checkup``: gets the verdict for these two commands, and checks this machine's clock.
   ``notices``: the requests about health.

@@ -17,6 +17,7 @@ from caserver.cli.ca.checkup import Checkup
 from caserver.cli.ca.connect_ca import text_of
 from caserver.cli.ca.doctor_partner import check_partner_leaf
 from caserver.cli.ca.doctor_printer import Examination
+from caserver.cli.ca.doctor_reloads import with_planned_reloads
 from caserver.cli.ca.doctor_trial import WARNINGS, check_trial, fetch_trial
 from caserver.cli.ca.notices import problems_of_server
 from caserver.cli.calls import routes
@@ -153,7 +154,8 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
         found = [check_connection(exc, address)]
     found += _check_further_answers(probe, (_server_name(parsed), own, key), bundle, now)
     doubted = {each.name for each in found}
-    return [*checks, *(each for each in acceptance if each.name not in doubted), *found]
+    checks += [*(each for each in acceptance if each.name not in doubted), *found]
+    return with_planned_reloads(api, checks, chain, bundle.trust_domain, now)
 
 
 def _check_further_answers(
