@@ -451,7 +451,7 @@ class Client:
             from caserver.client.connect_errors import cause_of  # noqa: PLC0415 - loads slowly
 
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
-            cause = cause_of(exc, route, dialed, self._port_hint)
+            cause = cause_of(exc, route, dialed, self._port_hint, in_handshake=connection.has_begun_tls)
             message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
             facts = self._values(cause.reason)
             if cause.proxy:

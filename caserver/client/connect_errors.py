@@ -35,20 +35,22 @@ def explained(exc: OSError, route: Route, dialed: str, hint: str) -> tuple[str, 
     return cause.prefix + cause.reason, cause.remedy
 
 
-def cause_of(exc: OSError, route: Route, dialed: str, hint: str) -> Cause:
-    """Return the cause of a failure. ``dialed`` is network and address; ``hint`` follows a failure to dial."""
+def cause_of(exc: OSError, route: Route, dialed: str, hint: str, *, in_handshake: bool = False) -> Cause:
+    """Return the cause of a failure. ``dialed`` is network and address; ``hint`` follows a failure to dial.
+
+    ``in_handshake`` says that the dial has worked, and TLS has begun.
+    """
     if route.is_tunnel:
         return _tunnel_cause(exc, route, dialed)
     if isinstance(exc, ssl.SSLError):
         return _tls_cause(exc)
     code, prefix, reason = dial_failure(exc)
-    if isinstance(exc, ConnectionResetError):  # it has closed the connection before it read our handshake
-        return Cause(ConnectionCode.HANDSHAKE_FAILED, f"dial {dialed}: {prefix}", reason + hint, _CLOSED)
-    remedy = _dial_remedy(exc)
-    proxy = ""
+    remedy, proxy = _dial_remedy(exc), ""
     if route.note:
         hint += f"; {route.note}"
-    elif not route.is_local:
+    if in_handshake and isinstance(exc, ConnectionResetError):  # it has closed the connection with our bytes unread
+        code, remedy = ConnectionCode.HANDSHAKE_FAILED, _CLOSED  # a proxy is not used while the direct dial works
+    elif not (route.note or route.is_local):
         remedy += "; if this host needs a proxy, set HTTPS_PROXY"
         proxy = "unset"
     return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy, proxy)

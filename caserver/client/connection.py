@@ -73,6 +73,7 @@ class Connection(http.client.HTTPConnection):
         self._given_name, self._server_name = server_name, server_name.removesuffix(".")
         self._probes = probes
         self._is_interrupted = False
+        self.has_begun_tls = False  # in the latest attempt to connect
         self.calls = 0
 
     def connect(self) -> None:
@@ -86,6 +87,7 @@ class Connection(http.client.HTTPConnection):
             self._open()
 
     def _open(self) -> None:
+        self.has_begun_tls = False
         if self._socket_path is None:
             self._route.open(self._timeout, self._over_tcp)
         else:
@@ -104,6 +106,7 @@ class Connection(http.client.HTTPConnection):
     def _shake_hands(self) -> None:
         if self._tls is None:
             return
+        self.has_begun_tls = True
         # The handshake comes after the assignment, so that ``interrupt`` finds the socket.
         self.sock = self._tls.wrap_socket(self.sock, server_hostname=self._server_name, do_handshake_on_connect=False)
         try:
