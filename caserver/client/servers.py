@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import ssl
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
@@ -31,6 +31,7 @@ from caserver.client.client import (
     variable,
 )
 from caserver.client.connection import Kept
+from caserver.client.failures import ConnectionCode
 from caserver.client.refusals import is_unknown_token as is_unknown_token  # noqa: PLC0414 - releases had it here
 from caserver.client.runtime import SYSTEM, Runtime
 from caserver.client.server_order import own_order, random_start
@@ -50,6 +51,14 @@ _HEAD_START = 1.0  # of one server, before the next one is asked for the roots, 
 _AHEAD = 30.0  # of the clock of a server, from which it may be wrong
 _ANSWER_TIME = 30.0
 _FIRST_ANSWER_TIME = 5.0  # until one call has needed more: the server may hang, or the cluster be slow
+# Failures of a server that is there, the most telling first. Any other code says only that an address is dead.
+_SIGNS_OF_A_SERVER = (
+    ConnectionCode.UNTRUSTED_CERTIFICATE,
+    ConnectionCode.NOT_TLS,
+    ConnectionCode.HANDSHAKE_FAILED,
+    ConnectionCode.NO_ANSWER,
+    ConnectionCode.ANSWER_TIMEOUT,
+)
 
 _Shown = tuple[Answer, tuple[str, ...]]  # the roots of a server, and the CAs of its HTTPS
 
@@ -236,8 +245,7 @@ class Servers:
         finally:
             for each in clients:
                 each.interrupt()
-        # Refused roots explain more than an error of a server, and that more than no answer.
-        raise min(failures.values(), key=lambda each: (isinstance(each, ConnectionFailed), is_outage(each), str(each)))
+        raise _most_telling(sorted(failures.values(), key=str))  # in a fixed order, so a log can leave out repetitions
 
     def expect(self, source: Callable[[], float]) -> None:
         """End blocking queries in time for the calls that ``source`` announces, so that they need no second connection.
@@ -366,7 +374,7 @@ class Servers:
         is_awaited: bool = True,
         may_move: bool = True,
     ) -> Answer:
-        """Send a request to one server, and after a failure to the next; ClientError of the last one if all fail.
+        """Send a request to one server, and after a failure to the next; if all fail, raise the most telling ClientError.
 
         Only use it for requests that can be repeated. ``timeout`` is for each server, in seconds; see also ``waits.IN_CHANGE``. Unless
         ``is_awaited``, this call and the blocking queries do not wait for the connection of each other.
@@ -374,6 +382,7 @@ class Servers:
         """
         token = None if anonymous else self.log_in()
         at_least = self._limits().answer if is_awaited else 0.0
+        failures: list[ClientError] = []
         for _ in self.addresses:
             at = self._usable()
             try:
@@ -390,11 +399,11 @@ class Servers:
                     self.note_refusal(exc)
                 if self._closed or not may_move or not _is_of_one_server(exc, self.runtime.clock.now().timestamp()):
                     raise
-                failure = exc
+                failures.append(exc)
                 if isinstance(exc.__cause__, TimeoutError):
                     self._timeout = _ANSWER_TIME
                 self._leave(at)
-        raise failure
+        raise _most_telling(reversed(failures))
 
     def _require_open(self) -> None:
         if self._closed:
@@ -552,6 +561,20 @@ def is_outage(error: ClientError) -> bool:
     if isinstance(error, UnexpectedResponse):
         return error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
     return isinstance(error, ConnectionFailed)
+
+
+def _most_telling(failures: Iterable[ClientError]) -> ClientError:
+    """Return the failure whose repair brings a server back soonest; of equal ones, the first.
+
+    A refusal tells more than an error of a server, that more than a failed connection, and a dead address tells least: one dead
+    server is normal. An unknown token comes last, because only a server with a wrong clock lets us ask further servers.
+    """
+
+    def rank(error: ClientError) -> tuple[bool, bool, bool, list[bool]]:
+        codes = [error.code is not each for each in _SIGNS_OF_A_SERVER]
+        return is_unknown_token(error), isinstance(error, ConnectionFailed), is_outage(error), codes
+
+    return min(failures, key=rank)
 
 
 def _is_of_one_server(error: ClientError, now: float) -> bool:

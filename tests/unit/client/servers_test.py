@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import gzip
 import socket
+import ssl
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -11,8 +12,10 @@ from pathlib import Path
 import pytest
 
 from caserver.client.client import ANSWER_MAX, ClientError, UnexpectedResponse
+from caserver.client.failures import ConnectionCode
 from caserver.client.runtime import Runtime
 from caserver.client.servers import FixedToken, Servers, TokenFile
+from tests.testkit.builders.web_certs import WebCA
 from tests.testkit.client.authorities import Renewed
 from tests.testkit.doubles.fake_ca import ROOTS, SIGN, FakeCA, Refusal, serving
 from tests.testkit.doubles.fakes import ManualClock
@@ -46,6 +49,23 @@ def test_the_last_failure_is_reported_after_each_server_was_asked_once(cas: list
         Servers([one, two]).call("GET", ROOTS)
 
     assert (len(first.asked), len(second.asked)) == (1, 1)
+
+
+@pytest.mark.parametrize("start", [0, 1])
+@pytest.mark.parametrize("ask", [Servers.roots, lambda servers: servers.call("GET", ROOTS)], ids=["roots", "call"])
+@pytest.mark.parametrize("code", [ConnectionCode.UNTRUSTED_CERTIFICATE, ConnectionCode.NOT_TLS, None])
+def test_a_dead_address_does_not_hide_the_error_of_a_server_that_answers(tmp_path, code, ask, start):
+    ca, tls = FakeCA(), None
+    ca.refusals = {ROOTS: Refusal(503, "no quorum")}
+    if code is ConnectionCode.UNTRUSTED_CERTIFICATE:
+        pair, tls = WebCA(tmp_path).issue("server", hosts=("127.0.0.1",)), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        tls.load_cert_chain(pair.cert, pair.key)
+    with serving(ca, tls) as address:
+        live = f"{'https' if code else 'http'}://{address.rpartition('/')[2]}"
+        with pytest.raises(ClientError) as caught:
+            ask(Servers([f"http://{GONE}", live], start=start))
+
+    assert caught.value.code is code if code else "no quorum" in str(caught.value)
 
 
 @pytest.mark.parametrize(
