@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.pki.checks import Check, fault_of_own_leaf
+from caserver.remedies import Remedy, outside
 
 Chain = Sequence[x509.Certificate]  # the leaf first
 Accepts = Callable[[Chain], bool]
@@ -67,7 +68,8 @@ def check_by_requests(
             return fault_of_own_leaf("it is unknown whether the service admits your certificate", own_fault, now), None
         return _warning("not checked: the handshake accepts your certificate, but also an invalid one"), None
     if foreign < HTTPStatus.MULTIPLE_CHOICES:
-        return _warning(f"the service admits a certificate of an unknown CA (HTTP status {foreign})"), None
+        problem = f"the service answers a certificate of an unknown CA with HTTP status {foreign}"
+        return _warning(problem, _unless_page(495, outside(VERIFY_CLIENTS))), None
     rejection = f"the service rejects your certificate (HTTP status {status})"
     if own_fault and status == foreign in _REFUSALS:
         return fault_of_own_leaf(rejection, own_fault, now), None
@@ -80,9 +82,19 @@ def check_by_requests(
     result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
     found = Check(_NAME, result + ("; its access rules may refuse your service" if status in _REFUSALS else ""))
     if status not in _REFUSALS and status_of(()) == status:
-        remedy = "unless that is intended, let it require one; in nginx, set ssl_verify_client on"
-        found = _warning(f"{result}, but it also admits clients without a certificate", remedy)
+        repair = outside(
+            "let it require a certificate, unless it must serve everybody; in nginx, set ssl_verify_client on"
+        )
+        found = _warning(f"{result}, but clients without a certificate also get {status}", _unless_page(496, repair))
     return found, lambda chain: status_of(chain) == status
+
+
+def _unless_page(refusal: int, repair: Remedy) -> str:
+    """Return the advice for a good status to a bad client. The status cannot tell an admission from a page about the refusal."""
+    page = outside("give that page the status 403").given(
+        f"if it is an error page, as with error_page {refusal} in nginx"
+    )
+    return str(page.otherwise(repair, "if it is the answer of the application"))
 
 
 def _warning(problem: str, remedy: str = VERIFY_CLIENTS) -> Check:

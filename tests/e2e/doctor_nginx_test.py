@@ -13,6 +13,7 @@ from tests.testkit.processes.cluster import LOOPBACK, Cluster, free_ports, run_c
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("nginx"), reason="nginx is not installed")]
 
 _BY_ITSELF = "ssl_verify_client optional_no_ca; if ($ssl_client_verify != SUCCESS) { return 403; }"
+_WITH_PAGE = "ssl_verify_client on; ssl_client_certificate roots.pem; location @page { return 200; }"
 SITES = {
     "correct": "ssl_verify_client on; ssl_client_certificate roots.pem;",
     "optional": "ssl_verify_client optional; ssl_client_certificate roots.pem;",
@@ -21,6 +22,9 @@ SITES = {
     "former root": f"{_BY_ITSELF} ssl_trusted_certificate former.pem;",
     "shared port": "ssl_verify_client on; ssl_client_certificate roots.pem;",
     "bad request": "ssl_verify_client on; ssl_client_certificate roots.pem; return 400;",
+    "page for 495": f"{_WITH_PAGE} error_page 495 = @page;",
+    "page for 496": f"{_WITH_PAGE} error_page 496 = @page;",
+    "page with 403": f"{_WITH_PAGE} error_page 495 496 =403 @page;",
 }
 
 
@@ -70,16 +74,17 @@ def doctor(tmp_path_factory):
         yield look
 
 
-def test_a_correct_nginx_gets_no_warning(doctor):
-    assert [each["Severity"] for each in doctor("correct", "shop")] == ["ok", "ok"]
+@pytest.mark.parametrize("site", ["correct", "page with 403"])
+def test_a_correct_nginx_gets_no_warning(doctor, site):
+    assert [each["Severity"] for each in doctor(site, "shop")] == ["ok", "ok"]
 
 
 @pytest.mark.parametrize(
     ("site", "leaf", "severity", "words"),
     [
         ("correct", "stolen", "failure", "the fault is in -cert"),
-        ("optional", "shop", "warning", "admits clients without a certificate"),
-        ("any CA", "shop", "warning", "admits a certificate of an unknown CA"),
+        ("optional", "shop", "warning", "clients without a certificate also get 200"),
+        ("any CA", "shop", "warning", "a certificate of an unknown CA with HTTP status 200"),
         ("other CA", "shop", "failure", "rejects your certificate"),
         ("former root", "shop", "failure", "has not loaded the active"),
         ("shared port", "shop", "failure", "several processes answer there"),
@@ -88,3 +93,11 @@ def test_a_correct_nginx_gets_no_warning(doctor):
 )
 def test_a_fault_is_named(doctor, site, leaf, severity, words):
     assert [each["Severity"] for each in doctor(site, leaf) if words in each["Result"]] == [severity]
+
+
+@pytest.mark.parametrize("status", [495, 496])
+def test_an_error_page_for_refused_clients_is_not_taken_for_their_admission(doctor, status):
+    (peer,) = [each for each in doctor(f"page for {status}", "shop") if each["Name"] == "peer"]
+
+    assert (peer["Severity"], "admits" in peer["Result"]) == ("warning", False)
+    assert f"error_page {status}" in peer["Remedy"]
