@@ -67,6 +67,7 @@ _UNDECIDED_MAX = 4  # looks with requests; one answer may be slow, but some prog
 _ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at that port; then correct the command that reloads it"
 _SECOND_FILE = "let its other settings for CAs, such as ssl_trusted_certificate or ca-verify-file, use roots.pem, too"
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
+_OTHER_REPLICA = "if the address in check leads to another replica, correct check; otherwise "
 _REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
     "if another program has this address, correct check; otherwise give it the files of this service, and reload it"
@@ -351,7 +352,9 @@ class Check:
             log.warning("the address in check presents another identity", presents=seen.presents, remedy=_OTHER_PROGRAM)
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
-            log.warning("the program has not loaded its identity", outdated=part, remedy=_how_to_load(self._workload))
+            is_own = any(seen.chain[0] == each.leaf.chain[0] for each in self.identities)  # we keep only some leaves
+            remedy = ("" if is_own else _OTHER_REPLICA) + _how_to_load(self._workload)
+            log.warning("the program has not loaded its identity", outdated=part, remedy=remedy)
 
     # -- in a worker thread
 

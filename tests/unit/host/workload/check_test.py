@@ -116,6 +116,17 @@ async def test_another_certificate_under_all_names_is_a_failure_that_lists_them(
     assert [line["asked_for"] for line in logs if "presents" in line] == [", ".join([*ASKED[:-1], "(no name)"])]
 
 
+@pytest.mark.parametrize("is_own", [False, True])
+async def test_only_a_leaf_of_the_service_that_the_agent_does_not_know_may_be_that_of_another_replica(rig, is_own):
+    shown = (rig.host if is_own else Host("web")).identities.leaves["web"].chain_pem
+    async with rig.agent(command=RELOAD, check=CHECK):
+        serve_only(rig, [], Handshake(shown))
+        with capture_logs() as logs:
+            assert (await rig.after(20, rig.host.renew))[3] == Obstacle.NOT_LOADED
+
+    assert ["another replica" in line["remedy"] for line in logs if "outdated" in line] == [not is_own]
+
+
 async def test_the_leaf_of_another_service_is_named_and_causes_only_a_few_reloads(rig):
     serve_only(rig, [], other_certificate())
     with capture_logs() as logs:
