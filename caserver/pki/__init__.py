@@ -5,7 +5,7 @@ Everything is pure: times, serial numbers and keys are arguments. Begin with ``c
 * ``certificates``: the fields and extensions of roots and leaves. ``leaf_der``: encodes leaves fast.
   ``leaf_check``: checks the result.
 * ``keys``: reads keys, and refuses weak ones. ``key_algorithm``: explains an unsupported key.
-  ``post_quantum/``: ML-DSA.
+  ``strength``: the keys that security level 3 of OpenSSL refuses. ``post_quantum/``: ML-DSA.
 * ``csr``: makes and checks CSRs. ``csr_names``: compares their further names with the grant.
 * ``subjects``: parses a subject. ``key_proof``: a kubelet's proof in place of a CSR.
 * ``serials``: serial numbers. ``key_marks``: the digest of the key in them. ``sizes``: the size limit of a chain.
