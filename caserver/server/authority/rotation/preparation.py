@@ -16,7 +16,7 @@ from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.common.notes import Note
 from caserver.errors import InvalidConfig, ProviderRefused, ProviderUnavailable
 from caserver.pki.certificates import describe
-from caserver.pki.chain import CROSS_SIGNED_MAX, beyond_reach, intermediates_for, unexpired
+from caserver.pki.chain import unexpired
 from caserver.pki.java_paths import for_cross_signing
 from caserver.pki.serials import serial_from
 from caserver.server.authority.ca_keys import CAKeys, Issuer
@@ -26,7 +26,7 @@ from caserver.server.authority.rotation.barred_roots import require_not_barred
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, bridge, plain_return, same_root
 from caserver.server.authority.rotation.chain_proof import ChainProof, NewIssuer
 from caserver.server.authority.rotation.provider_advice import needing_old_key
-from caserver.server.authority.rotation.root_change import new_links, unreachable_warning
+from caserver.server.authority.rotation.root_change import earlier_links, new_links, unreachable_warning
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.operations.cluster import CheckKey
 from caserver.server.providers.ports import Prepared
@@ -96,7 +96,7 @@ class Preparation:
             chain = await self._proof.of_rotation(state, None, new, new_links(state, prepared.root_pem, plain, now))
             notes = plain.warnings
         _require_proof(change, chain.failures)
-        earlier = _earlier_links(state, prepared.root_pem, chain.cross_signed, self._clock.now())
+        earlier = earlier_links(state, prepared.root_pem, chain.cross_signed, self._clock.now())
         command = ActivateRoot(
             request_id=change.request_id,
             at=epoch_seconds(self._clock),
@@ -178,15 +178,6 @@ class Preparation:
             backend=tuple(sorted(prepared.backend.items())),
             own=new.custody.own,
         )
-
-
-def _earlier_links(state: CAState, root_pem: str, links: tuple[str, ...], now: datetime) -> tuple[str, ...]:
-    """Return the paths of a returning root that ``links`` lack. Its leaves still carry them, so their roots must stay."""
-    root = state.root(describe(root_pem).id)
-    earlier = () if root is None else lineage(root).links
-    lost = beyond_reach(root_pem, links, earlier, (each.pem for each in state.roots))
-    paths = intermediates_for(root_pem, [(pem, earlier) for pem in lost], now, at_most=CROSS_SIGNED_MAX - len(links))
-    return tuple(pem for pem in paths if pem not in links)
 
 
 def _require_abilities(configuration: CAConfiguration, prepared: Prepared) -> None:

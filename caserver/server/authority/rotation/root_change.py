@@ -21,6 +21,7 @@ from caserver.pki.chain import (
     CROSS_SIGNED_MAX,
     accepts,
     beyond_reach,
+    intermediates_for,
     path_between,
     same_authority,
     unexpired,
@@ -49,7 +50,7 @@ def expected_root_change(
     """Forecast the rotation to the root of ``wanted``, for which the provider found ``inspection``."""
     at, active = datetime.fromtimestamp(now, UTC), state.active_root
     new = inspection.lineage(wanted)
-    signer = _root_key_type(wanted, new, inspection.public_key)
+    signer = root_key_type(wanted, new, inspection.public_key)
     cross_signed_bytes = _link_bytes(state, signer)
     carried = new_links(state, new.root, way, now, planned_bytes=cross_signed_bytes)
     sizes = [der_bytes(pem) if pem.strip() else cross_signed_bytes for pem in (*new.given, *carried)]
@@ -82,7 +83,7 @@ def left_behind_warning(
     if not way.signer or not state.has_mldsa_root:
         return ()
     new, at = inspection.lineage(wanted), datetime.fromtimestamp(now, UTC)
-    planned_bytes = _link_bytes(state, _root_key_type(wanted, new, inspection.public_key))
+    planned_bytes = _link_bytes(state, root_key_type(wanted, new, inspection.public_key))
     carried = filter(None, new_links(state, new.root, way, now, planned_bytes=planned_bytes))
     roots = linked_roots(state, now)
     known = unexpired(dict.fromkeys(pem for root in roots for pem in lineage(root).above_signer), at)
@@ -158,7 +159,8 @@ def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
     return replace(state, configuration=replace(state.configuration, stored=stored))
 
 
-def _root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> KeyType:
+def root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> KeyType:
+    """Return the key type of the new root, which may not exist yet; ``public_key`` is that of an operator, if any."""
     if new.root:
         return describe(new.root).key_type, describe(new.root).key_bits
     return key_info(load_der_public_key(public_key)) if public_key else _key_type(wanted)
@@ -193,6 +195,15 @@ def new_links(
     path = partial(in_one_path, start, listed=listed, came_from=returning.pem if returning else "")
     rest = path([pem for pem in known if now in carried_during(state, pem)])
     return (*first, *path(within_limits(rest, after=[der_bytes(pem) if pem else planned_bytes for pem in first])))
+
+
+def earlier_links(state: CAState, root_pem: str, links: tuple[str, ...], now: datetime) -> tuple[str, ...]:
+    """Return the paths of a returning root that ``links`` lack. Its leaves still carry them, so their roots must stay."""
+    root = state.root(describe(root_pem).id)
+    earlier = () if root is None else lineage(root).links
+    lost = beyond_reach(root_pem, links, earlier, (each.pem for each in state.roots))
+    paths = intermediates_for(root_pem, [(pem, earlier) for pem in lost], now, at_most=CROSS_SIGNED_MAX - len(links))
+    return tuple(pem for pem in paths if pem not in links)
 
 
 def _is_twin(one: str, other: str) -> bool:
