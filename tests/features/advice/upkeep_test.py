@@ -17,7 +17,6 @@ from tests.testkit.api.acl_world import UNKNOWN, get
 from tests.testkit.builders import jwts
 from tests.testkit.doubles.key_service import DOWN, KeyService
 from tests.testkit.doubles.scripted import scripted_server
-from tests.testkit.keys import key_pem
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 from tests.testkit.operator.simulated import recent_clock, simulated
 from tests.testkit.processes.cluster import keygen
@@ -52,27 +51,6 @@ async def test_the_wait_for_a_rotation_names_the_repair(place):
     await place.run("caserver rotate")
 
     await Operator(place, *hands_at(web)).achieve("caserver holders -wait")
-
-
-@pytest.mark.parametrize(("key", "is_weak"), [("rsa 2048", True), ("ec 384", False)])
-async def test_an_undo_says_how_to_remove_a_weaker_key_from_the_chains(place, key, is_weak):
-    await place.run("caserver config set PrivateKeyType={} PrivateKeyBits={}".format(*key.split()))
-    abandoned = place.fleet.state.active_root.id
-    await place.wait(40)
-
-    text = " ".join((await place.run("caserver rotate undo")).split())
-
-    assert (f"for new leaves; then run: caserver roots withdraw {abandoned}" in text) == is_weak
-
-
-async def test_the_return_to_an_own_root_never_advises_giving_it_up(place, tmp_path):
-    for kind, bits in (("ec", 384), ("rsa", 2048)):
-        (key := tmp_path / "root.key").write_text(key_pem(f"{kind}-{bits}"))
-        await place.run(f"caserver config set PrivateKey=@{key} PrivateKeyType={kind} PrivateKeyBits={bits}")
-
-    text = " ".join((await place.run("caserver rotate undo")).split())
-
-    assert ("still contain the RSA 2048 key" in text, "roots withdraw" in text) == (True, False)
 
 
 async def test_servers_that_have_started_empty_do_not_know_the_token(place):

@@ -70,7 +70,8 @@ class Company:
         for kind, (value, critical) in {type(each[0]): each for each in (*usual, *extensions)}.items():
             if kind not in without:
                 builder = builder.add_extension(value, critical)
-        return to_pem(builder.sign(self.key, hashes.SHA256(), ecdsa_deterministic=True))
+        is_ec = isinstance(self.key, ec.EllipticCurvePrivateKey)
+        return to_pem(builder.sign(self.key, hashes.SHA256(), ecdsa_deterministic=is_ec or None))
 
 
 def uris(*values):

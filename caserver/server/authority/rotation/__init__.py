@@ -6,6 +6,7 @@ Begin with ``rotation``, or with ``revocation``.
 * ``plan``: chooses between new settings, a renewal and a new root.
   ``plan_texts``: the steps and effects that a dry run shows.
 * ``bridge``: whether the old root cross-signs. ``root_change``: warns of proxies that would be left behind.
+* ``weak_keys``: warns of keys that programs at security level 3 of OpenSSL refuse.
 * ``path_limits``: finds limits of old roots, such as a path length, that the new chain would break.
 * ``preparation``: has the provider create and cross-sign the root. ``chain_proof``: tests the chains with handshakes.
 * ``provider_advice``: what to do after a provider has failed during a change.

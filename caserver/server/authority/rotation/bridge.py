@@ -14,7 +14,6 @@ from msgspec import Struct
 
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
-from caserver.common.text.fields import ROOT_ID_SHOWN
 from caserver.common.text.times import format_time
 from caserver.errors import InvalidConfig
 from caserver.pki.certificates import load_certificate
@@ -29,7 +28,6 @@ from caserver.server.state.views.lineage import Lineage, lineage
 from caserver.server.state.views.links import NewChains, link_ttl
 
 _FORCE = "ForceWithoutCrossSigning = true (-force-without-cross-signing)"
-_RSA_BITS_OF_LEVEL_3 = 3072  # the least that OpenSSL accepts at that security level
 
 
 class Bridge(Struct, frozen=True, kw_only=True):
@@ -149,30 +147,7 @@ def _first_choice(state: CAState, active: CARoot, new: Lineage, wanted: CAConfig
     # The longest leaf lifetime of all listed roots counts: the paths from older roots lead through this certificate.
     leaf_ttl = max(wanted.effective.leaf_ttl, *(root.leaf_ttl_max for root in state.roots))
     until = min(now + link_ttl(leaf_ttl), old.usable_until)
-    return CrossSign(signer=old.signer, until=until, warnings=_weaker_key(active, state.root(new.root_id)))
-
-
-def _weaker_key(active: CARoot, former: CARoot | None) -> tuple[Note, ...]:
-    """Warn that the return to a former root does not repair programs that refuse the key of the active one."""
-    if former is None or _is_short(former) or not _is_short(active):
-        return ()
-    note = Note(
-        NoteCode.WEAKER_KEY_STAYS,
-        f"new chains still contain the RSA {active.key_bits} key of the root {active.id[:ROOT_ID_SHOWN]}, and security level 3 of OpenSSL refuses such a key",
-        root=active.id,
-    )
-    if former.is_given:  # `rotate` would give up the operator's own root
-        return (note,)
-    removal = (
-        run("rotate")
-        .then(outside("wait for the time that it prints for new leaves"))
-        .then(run("roots withdraw", active.id))
-    )
-    return (note.with_remedy(removal.given("only if programs still fail after this change")),)
-
-
-def _is_short(root: CARoot) -> bool:
-    return root.key_type == "rsa" and root.key_bits < _RSA_BITS_OF_LEVEL_3
+    return CrossSign(signer=old.signer, until=until)
 
 
 def _given_links(old: Lineage, new: Lineage, now: int) -> tuple[str, ...] | None:

@@ -38,6 +38,7 @@ from caserver.server.authority.rotation.root_change import (
     with_effective,
     with_pods,
 )
+from caserver.server.authority.rotation.weak_keys import weak_key_warnings
 from caserver.server.ca_settings.comparison import changes
 from caserver.server.ca_settings.configuration import CAConfiguration, same_meaning, same_pem
 from caserver.server.holders.pods import NO_PODS, PodWait
@@ -159,7 +160,7 @@ def _written_plan(decision: _Decision, reason: str, leaves: int, pods: PodWait) 
         effect=decision.effect,
         modify_index=state.configuration_index,
         reason=reason,
-        warnings=tuple(_warnings(decision)),
+        warnings=tuple(_warnings(decision, window)),
         steps=steps(
             decision.effect, state, wanted, decision.way, decision.rotation, window=window, distrusted=distrusted
         ),
@@ -170,7 +171,7 @@ def _written_plan(decision: _Decision, reason: str, leaves: int, pods: PodWait) 
     )
 
 
-def _warnings(decision: _Decision) -> Iterator[Note]:
+def _warnings(decision: _Decision, window: int) -> Iterator[Note]:
     """Yield the warnings of a plan, in the order in which it shows them."""
     state, stored, intent, inspection = decision.state, decision.stored, decision.intent, decision.inspection
     wanted, new, way, rotation, now = intent.configuration, decision.new, decision.way, decision.rotation, decision.now
@@ -182,6 +183,8 @@ def _warnings(decision: _Decision) -> Iterator[Note]:
     if decision.has_new_chain:
         yield from _custody_warnings(state, stored, new)
     yield from way.warnings
+    if decision.effect in {Effect.RENEW, Effect.ROTATE}:
+        yield from weak_key_warnings(state, intent, inspection, way, now, window=window)
     if decision.has_new_chain:
         yield from _chain_warnings(state, new, way, now)
         yield from limit_warnings(new)

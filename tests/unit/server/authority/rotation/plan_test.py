@@ -229,9 +229,9 @@ def test_the_plan_says_when_auto_rotate_begins(age: int, text: str) -> None:
 
 
 def test_the_plan_has_the_warnings_and_permissions_of_the_provider() -> None:
-    inspection = Inspection(root_id=None, root_pem=None, warnings=("P-224 is weak",), needs=('path "x" {}',))
-    planned = plan(with_effective(GENERATED, private_key_bits=224), GENERATED, inspection)
-    assert (planned.warnings, planned.permissions) == (("P-224 is weak",), ('path "x" {}',))
+    inspection = Inspection(root_id=None, root_pem=None, warnings=("the token expires",), needs=('path "x" {}',))
+    planned = plan(with_effective(GENERATED, private_key_bits=384), GENERATED, inspection)
+    assert (planned.warnings, planned.permissions) == (("the token expires",), ('path "x" {}',))
 
 
 @pytest.mark.parametrize(
