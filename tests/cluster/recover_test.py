@@ -52,6 +52,27 @@ def test_growing_from_one_to_three_to_five_and_back(tmp_path: Path) -> None:
             files = [exported(each) for each in majority]
 
 
+def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(tmp_path: Path) -> None:
+    witness = Witness()
+    with Cluster(tmp_path).start_ready() as cluster:
+        leader, (odd, _) = cluster.leader(), cluster.followers()
+        cluster.stop(odd)
+        assert imported(odd, [exported(odd)], "-survivor").returncode == 0
+        cluster.start(odd)
+
+        cluster.wait_for_log("keep the one that has a leader running", leader)
+        wait_for("an answer", partial(odd.try_get, "/v1/status/live"))
+        assert [bool(node.get("/v1/status/leader").json()) for node in (leader, odd)] == [True, False]
+        cluster.stop(odd)
+        odd.wipe()
+        odd.extra.append("-rejoin")
+        cluster.start(odd)
+
+        cluster.wait_for_log("promoted to voter", odd)
+        witness.leaf(odd, "after")
+        check_invariants(cluster, witness)
+
+
 def test_a_lost_majority_is_recovered_from_the_survivor_only_with_the_flag(tmp_path: Path) -> None:
     witness = Witness()
     secret, patience = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=", {"raft_multiplier": 2, "rpc_hold_timeout": "2s"}

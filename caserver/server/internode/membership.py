@@ -26,6 +26,10 @@ RESTORED = "-restored"  # ends a generation that `server -restore` began
 _OTHER_RESTORE = (
     "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config)"
 )
+_REJOIN = (  # an import stops all servers, so it is never the advice while some of them work
+    "run `caserver status` at both; keep the one that has a leader running (if both have one, the one that your hosts should "
+    "use), stop the other, move the files out of its data_dir, and start it with -rejoin"
+)
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
@@ -177,9 +181,10 @@ class Membership:
             )
         if _differ(hello.generation, self._generation):
             return (
-                f"it has generation {hello.generation}, this server has generation {self._generation}: one of them "
-                f"{_OTHER_RESTORE + ', ' if restored else ''}missed a `caserver recover import` (run it there with the "
-                "same exports), or lost its data (move the files out of its data_dir, and start it with -rejoin)"
+                f"it has generation {hello.generation}, this server has generation {self._generation}, so they belong to "
+                f"different recoveries: {_REJOIN}; if neither has a leader, one of them "
+                f"{_OTHER_RESTORE + ', or ' if restored else ''}missed a `caserver recover import` (run it there with the "
+                "same exports)"
             )
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
         if hello.names != self.digest and (not one_adopts or hello.empty or self._is_empty()):
