@@ -41,6 +41,10 @@ class NotVerified(ValueError):
     """The token is not a JWT that one of the keys signed. The text is for logs and quotes nothing of the token."""
 
 
+class UnknownKey(NotVerified):
+    """The token has the form of a JWT, but none of the keys has signed it."""
+
+
 class VerifyingKey(Struct, frozen=True):
     """A public key, and the algorithms of the signatures that it verifies."""
 
@@ -203,7 +207,7 @@ def verified(
             continue
         if verifier.verify(parts.signed, verifier.prepare_key(each.key), parts.signature):
             return _object(parts.payload)
-    raise NotVerified("no known key signed it")
+    raise UnknownKey("no known key signed it")
 
 
 @cache

@@ -165,6 +165,13 @@ async def test_only_the_log_has_the_reason_of_a_refusal(world: World) -> None:
     assert not [part for part in jwt.split(".") if part in str(logs)]
 
 
+async def test_the_log_says_how_to_add_a_new_key_of_the_issuer(world: World) -> None:
+    with capture_logs() as logs:
+        await log_in(world, jwts.sign(fresh(world), key="ec-256-b"))
+
+    assert ["auth-methods update" in each["reason"] for each in logs if each["event"] == "access denied"] == [True]
+
+
 async def test_times_may_differ_by_a_minute(world: World) -> None:
     now = int(world.clock.now().timestamp())
 

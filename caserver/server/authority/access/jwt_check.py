@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from caserver.common.text.fields import Secret
 from caserver.errors import ErrorCode, PermissionDenied
-from caserver.pki.jws import ALGORITHMS, NotVerified, key_id, unverified, verified
+from caserver.pki.jws import ALGORITHMS, NotVerified, UnknownKey, key_id, unverified, verified
 from caserver.server.acl.auth_methods import check_claims, static_keys, values_of
 from caserver.server.acl.binding_rules import services_of
 from caserver.server.acl.gate import DENIED, Gate, refused_login
@@ -83,6 +83,11 @@ class JWTCheck:
         except NotVerified as exc:
             if fault := self._key_sets.fault(config):
                 raise NotVerified(f"{exc}; the keys of JWKSURL were not fetched: {fault}") from exc
+            if isinstance(exc, UnknownKey) and not config.jwks_url:
+                update = (
+                    "if the issuer has a new key, add it to JWTValidationPubKeys with `caserver auth-methods update`"
+                )
+                raise NotVerified(f"{exc}; {update}") from exc
             raise
         check_claims(claims, config, now)
         return Bearer(method, claims, principal_of(claims, config))
