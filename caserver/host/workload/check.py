@@ -68,6 +68,7 @@ _ORPHAN = "stop the former process of the program, which `ss -ltnp` shows at tha
 _SECOND_FILE = "let its other settings for CAs, such as ssl_trusted_certificate or ca-verify-file, use roots.pem, too"
 _OTHER_PORT = "if the program works, remove check, or give it a port that begins with TLS"
 _OTHER_REPLICA = "if the address in check leads to another replica, correct check; otherwise "
+_WHOLE_CHAIN = "if the program gets only the first certificate of cert.pem, give it the whole file; otherwise "
 _REFUSES_MESH = "the program refuses mesh clients, unless it trusts more CAs than it names"
 _OTHER_PROGRAM = (
     "if another program has this address, correct check; otherwise give it the files of this service, and reload it"
@@ -353,7 +354,8 @@ class Check:
         else:
             part = "leaf" if seen.chain[0] != given.leaf.chain[0] else "roots" if seen.has_roots is False else "chain"
             is_own = any(seen.chain[0] == each.leaf.chain[0] for each in self.identities)  # we keep only some leaves
-            remedy = ("" if is_own else _OTHER_REPLICA) + _how_to_load(self._workload)
+            first = _WHOLE_CHAIN if part == "chain" else "" if is_own else _OTHER_REPLICA
+            remedy = first + _how_to_load(self._workload)
             log.warning("the program has not loaded its identity", outdated=part, remedy=remedy)
 
     # -- in a worker thread

@@ -71,10 +71,10 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.NOT_LOADED: (
         "the program at the address in check does not use the new files",
         outside(
-            "read the log of its agent, and correct check if that address presents another service or replica, or stop a former process "
+            "read the log of its agent, which says what is outdated, and correct check if that address presents another service or replica, or stop a former process "
             "that shares the port; otherwise read the log "
             "of the program, and correct its configuration or the command exec; or restart the program. "
-            "It must read the files of its agent, not copies. A program that reads roots only at its start needs exec_roots"
+            "It must read the whole files of its agent, not copies. A program that reads roots only at its start needs exec_roots"
         ),
     ),
     Obstacle.CHECK_FAILED: (

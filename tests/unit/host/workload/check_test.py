@@ -28,6 +28,7 @@ from tests.testkit.host.effect_rig import CHECK, RELOAD, RESTART, Rig
 NAMES = ("*.shop.test", "api.example.test", "web.mesh.internal")
 ASKED = ["api.example.test", "web.mesh.internal", "caserver-check.shop.test", None]
 OTHER_PROTOCOLS = [GreetsFirst(), ssl.SSLError("wrong version number"), ssl.SSLEOFError(), ConnectionResetError()]
+END = "-----END CERTIFICATE-----\n"
 OTHER_ADDRESS = ("127.0.0.1", 3306)
 
 
@@ -125,6 +126,16 @@ async def test_only_a_leaf_of_the_service_that_the_agent_does_not_know_may_be_th
             assert (await rig.after(20, rig.host.renew))[3] == Obstacle.NOT_LOADED
 
     assert ["another replica" in line["remedy"] for line in logs if "outdated" in line] == [not is_own]
+
+
+async def test_a_program_that_presents_only_the_leaf_is_told_to_take_the_whole_file(rig):
+    rig.host.add_root()
+    rig.shake = lambda *_, **__: Handshake(rig.host.identities.leaves["web"].chain_pem.partition(END)[0] + END)
+    with capture_logs() as logs:
+        async with rig.agent(command=RELOAD, check=CHECK):
+            await rig.after(20, rig.host.renew)
+
+    assert {"whole file" in line["remedy"] for line in logs if "outdated" in line} == {True}
 
 
 async def test_the_leaf_of_another_service_is_named_and_causes_only_a_few_reloads(rig):
