@@ -242,7 +242,14 @@ def check_production(
         problem = "the anonymous token has service:write, so a client without a token gets leaves"
         read = run("tokens read 00000000-0000-0000-0000-000000000002", to="see its policies and services")
         found.append(
-            (problem, read.then(outside("give the services tokens, and take that permission from the anonymous token")))
+            (
+                problem,
+                read.then(
+                    outside(
+                        "give the services tokens, and take that permission from the anonymous token: change or delete its policy"
+                    )
+                ),
+            )
         )
     found += _lacks_of_servers(settings, conditions) if settings else ()
     if len(health["Servers"]) < _SERVERS_MIN:
