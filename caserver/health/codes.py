@@ -11,6 +11,7 @@ from caserver.health.quorum import SAVE_STATE
 from caserver.health.ready_codes import (
     GRACE,
     NEW_VAULT_TOKEN,
+    OPEN_SECRET,
     READ_LOG,
     READY_CODES,
     REPAIR_PROVIDER,
@@ -60,7 +61,7 @@ CODES = READY_CODES | {
     ),
     "SecretTrialFails": Code(
         "A server has just failed to open its sealed secret, or still waits for the key service. `SecretNotOpened` follows.",
-        outside("do not restart {server}. Its log has the error of the command that opens the secret"),
+        OPEN_SECRET,
         grace=GRACE,
         names_server=True,
     ),

@@ -16,6 +16,12 @@ SIGNING_ALERT = "SigningAtRisk"
 SERVER_DOWN = runbook("server-down")
 READ_LOG = outside("read the log of {server}")
 REPAIR_PROVIDER = outside("repair the provider, or the access of {server} to it; the leader tries again by itself")
+OPEN_SECRET = outside(
+    "do not restart {server}. Its log has the error of the command that opens the secret; repair that, and reload the server"
+).otherwise(
+    outside("on {server}, run `caserver secret seal`, which takes the secret from its memory"),
+    "if the sealing key has changed or is gone",
+)
 NEW_VAULT_TOKEN = runbook("vault", to="give the servers a token that lasts")
 _NEW_VAULT_ROOT = runbook("vault", to="rotate to the new root")
 _CLOCKS = outside("check the clocks of the servers").then(runbook("health", to="repair the certificates"))
@@ -81,11 +87,8 @@ READY_CODES = {
     ),
     "SecretNotOpened": Code(
         "This server runs, but it could not open its [sealed secret](../guides/sealed-secret.md) at its next start. Or, "
-        "under systemd, the file has changed, and only `systemctl reload caserver` lets the server try it. If the sealing key has "
-        "changed or is gone, run `caserver secret seal` on that server.",
-        outside(
-            "do not restart {server}. Its log has the error of the command that opens the secret; repair that, and reload the server"
-        ),
+        "under systemd, the file has changed, and only `systemctl reload caserver` lets the server try it.",
+        OPEN_SECRET,
         names_server=True,
     ),
     "SecretNotSealed": Code(

@@ -55,7 +55,9 @@ class _Secrets:
             if not isinstance(result, Secret):
                 raise CommandFailed(
                     f"{_UNCHANGED}: key {key} of {source} does not open: {result.reason}\n"
-                    f"Give each agent.hcl in {folder.directory} the commands that have sealed it."
+                    f"Check that each agent.hcl in {folder.directory} has the commands that have sealed it. If the sealing key "
+                    "has changed or is gone, restart no server: run `caserver secret seal` on a running server, and import "
+                    "its new file."
                 )
             self.plain[key] = result
 

@@ -41,6 +41,13 @@ _TRIAL_PAUSE = 2.0  # seconds for which callers get the result of the former one
 _KILLED_WITHIN = 2.0  # seconds
 _ORIGINAL, _COPY = Path("/etc/caserver/cluster_secret"), Path("/run/caserver-secret/cluster_secret")
 
+_AT_START = outside("restart no other server, and repair the command that opens the secret").otherwise(
+    outside(
+        "run `caserver secret seal` on a server that still runs, copy its file to this server, and restart this server"
+    ),
+    "if the sealing key has changed or is gone",
+)
+
 _log = structlog.get_logger("caserver.agent")
 
 
@@ -132,7 +139,8 @@ class SealedSecret:
                 return replace(config, cluster_secrets=await self._open(config))
             except SealFailed as exc:
                 pause = backoff.next()
-                _log.error("the secret cannot be opened, the server keeps trying", reason=str(exc), retry_after=pause)
+                event = "the secret cannot be opened, the server keeps trying"
+                _log.error(event, reason=str(exc), retry_after=pause, remedy=str(_AT_START))
             await self._clock.sleep(pause)
             try:
                 config = await self._threads.run(self._read)

@@ -125,7 +125,9 @@ async def test_a_sealed_secret_that_no_longer_opens(tmp_path):
         service.before("open", DOWN)
         await place.type(["doctor"])
         await place.wait(300)  # the pauses between the checks have grown
-        assert "SecretNotOpened" in (await place.type(["status"])).text
+        status = " ".join((await place.type(["status"])).text.split())
+        assert "SecretNotOpened" in status
+        assert "is gone, on n2, run `caserver secret seal`" in status
         operator = Operator(
             place,
             Hand(r"repair (that|the command|the key service)", partial(service.before, "open", "")),

@@ -293,6 +293,18 @@ def test_a_change_of_the_secret_keeps_a_dead_former_secret_and_finishes(shell, t
 
 
 @pytest.mark.slow
+def test_an_import_of_a_line_whose_key_is_lost_names_the_rescue(shell, capsys):
+    files = [f"{path.parent.name}/{path.name}" for path in shell.folder.glob("*/cluster_secret")]
+    for name in files:
+        shell.lose_key_of(name)
+    shell.file("former.secrets").path.unlink(missing_ok=True)
+
+    assert shell.run("secret", "import", f"-dir={shell.folder}", str(shell.folder / files[0])) == 1
+
+    assert "run `caserver secret seal` on a running server" in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.slow
 def test_no_change_of_the_secret_begins_with_a_dead_folder(shell, capsys):
     shell.lose_key_of("ca2/cluster_secret")
     before = files_in(shell.folder)

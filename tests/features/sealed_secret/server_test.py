@@ -93,6 +93,7 @@ async def test_a_start_keeps_trying_with_growing_pauses_and_follows_corrected_se
         server.settings.write_text("half {")
         await server.clock.advance(30)
     assert [each["retry_after"] for each in lines if "retry_after" in each] == [1, 2, 4, 8, 16, 30, 30, 30, 30]
+    assert "run `caserver secret seal` on a server that still runs" in lines[0]["remedy"]
     assert "cannot be opened: open_with (false) failed" in server.status[-1]
 
     server.settings.write_text(server.base + service.block())
