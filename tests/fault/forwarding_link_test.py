@@ -1,6 +1,7 @@
 """The connection to the leader outlasts a busy peer, and ends soon when the network is cut."""
 
 import asyncio
+import socket
 import subprocess
 import sys
 import time
@@ -8,12 +9,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from caserver.errors import CommitUnknown
+from caserver.errors import CommitUnknown, NotLeader
 from caserver.server.acl.permissions import Caller
 from caserver.server.keys.keyring import Keyring
 from caserver.server.keys.node_identity import NodeIdentity
 from caserver.server.node.channel import Channel
 from caserver.server.node.frames import decode_answer, encode_request
+from caserver.server.node.to_leader import SlowHandshake
 from caserver.server.operations.cluster import ReadAt, ReadIndex
 from tests.testkit.processes import netns
 from tests.testkit.processes.cluster import LOOPBACK, ROOT
@@ -45,6 +47,16 @@ async def test_a_leader_whose_loop_is_held_still_confirms_its_follower():
 
     async with channel("n2", serve) as leader:
         assert await asyncio.to_thread(asyncio.run, confirmation(leader.address)) == ReadAt(7)
+
+
+async def test_a_peer_that_is_too_busy_for_a_handshake_differs_from_a_blocked_one():
+    with socket.create_server(
+        (LOOPBACK, 0), backlog=1
+    ) as busy:  # the kernel accepts two connections, and drops all others
+        for expected in (SlowHandshake, NotLeader):
+            with pytest.raises(NotLeader) as raised:
+                await confirmation(busy.getsockname())
+            assert raised.type is expected
 
 
 def test_a_cut_network_ends_the_connection_before_the_timeout_of_a_request():

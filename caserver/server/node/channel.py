@@ -33,6 +33,7 @@ from caserver.errors import CaserverError, CommitUnknown, InvalidRequest, NotLea
 from caserver.server.acl.permissions import Caller
 from caserver.server.keys.node_identity import NodeIdentity, certified_name
 from caserver.server.node.frames import decode_request, encode_answer
+from caserver.server.node.to_leader import SlowHandshake
 from caserver.server.operations.request import Answer, Request
 from caserver.server.state.stored.level_numbers import FIRST_LEVEL
 
@@ -43,6 +44,7 @@ FRAME_MAX = 8 * 1024 * 1024
 _NUMBER_BYTES = 8  # before each frame
 _CONNECTIONS_MAX = 1024  # from all peers
 _CONNECT_TIMEOUT = 3.0  # seconds, including the handshakes
+_ACCEPT_TIMEOUT = 1.0  # seconds, without the handshakes
 _NEWCOMERS = 64  # connections at the listener that have not yet presented the certificate of a peer
 _DEAD_AFTER = 6  # seconds without a TCP acknowledgement
 # Seconds until a ping on a silent connection, which ends after half as long again. A peer that is only busy must keep it,
@@ -77,6 +79,17 @@ class _PeerConnector(aiohttp.TCPConnector):
             raise _WrongPeer(f"it identifies itself as {proven!r}")
         end_when_dead(transport.get_extra_info("socket"), _DEAD_AFTER)
         return connection
+
+
+async def _is_open(host: str, port: int) -> bool:
+    """Return whether a port accepts connections. The kernel does that even while its program is busy."""
+    try:
+        async with asyncio.timeout(_ACCEPT_TIMEOUT):
+            transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
+    except OSError:
+        return False
+    transport.abort()
+    return True
 
 
 class _Link:
@@ -274,14 +287,19 @@ class Channel:
 
     async def _open(self, node: str, host: str, port: int) -> _Link:
         url, identity = f"https://{host_port(host, port)}{PATH}", self._identity
-        async with asyncio.timeout(_CONNECT_TIMEOUT):
-            socket = await self._session(node).ws_connect(
-                url,
-                ssl=self._client_context,
-                timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSING_TIMEOUT),
-                heartbeat=_HEARTBEAT,
-                max_msg_size=self._message_max,
-            )
+        try:
+            async with asyncio.timeout(_CONNECT_TIMEOUT):
+                socket = await self._session(node).ws_connect(
+                    url,
+                    ssl=self._client_context,
+                    timeout=aiohttp.ClientWSTimeout(ws_close=_CLOSING_TIMEOUT),
+                    heartbeat=_HEARTBEAT,
+                    max_msg_size=self._message_max,
+                )
+        except TimeoutError as exc:
+            if await _is_open(host, port):
+                raise SlowHandshake(f"{node} has not finished the handshake in time") from exc
+            raise
         return _Link(socket, identity)
 
     def _session(self, node: str) -> aiohttp.ClientSession:

@@ -19,7 +19,7 @@ from caserver.health.codes import usual_remedy
 from caserver.health.faults import Fault
 from caserver.health.ready_codes import ELECTION_GRACE
 from caserver.server.acl.permissions import Caller
-from caserver.server.node.to_leader import LeaderClient, route
+from caserver.server.node.to_leader import LeaderClient, SlowHandshake, route
 from caserver.server.operations.ca import DROP_AFTER
 from caserver.server.operations.cluster import ReadIndex
 from caserver.server.operations.request import PEER_TIMEOUT
@@ -54,12 +54,18 @@ class LeaderTrial:
         while True:
             await undelivered.wait()
             if trial := self._begin():
-                while self._is_failing(trial) and not self.cut_off():
-                    await wait_at_most(self._clock, _RETRY, shielded(trial.asking))
-                if fault := self.cut_off():
-                    _log.warning("cannot send requests to the leader", leader=trial.leader, remedy=str(fault.remedy))
-                await trial.asking
+                await self._follow(trial)
             undelivered.clear()
+
+    async def _follow(self, trial: _Trial) -> None:
+        try:
+            while self._is_failing(trial) and not self.cut_off():
+                await wait_at_most(self._clock, _RETRY, asyncio.wait([trial.asking]))
+            if fault := self.cut_off():
+                _log.warning("cannot send requests to the leader", leader=trial.leader, remedy=str(fault.remedy))
+            await asyncio.wait([trial.asking])
+        finally:
+            trial.asking.cancel()
 
     async def faults(self) -> tuple[Fault, ...]:
         """Ask the leader. The server that wants the result waits only briefly, so a failing trial goes on alone."""
@@ -102,7 +108,7 @@ class LeaderTrial:
             try:
                 await within(self._clock, DROP_AFTER, asking)  # leaves that take longer are dropped, too
             except (CaserverError, TimeoutError) as exc:
-                trial.is_undelivered = isinstance(exc, NotLeader)
+                trial.is_undelivered = isinstance(exc, NotLeader) and not isinstance(exc, SlowHandshake)
             else:
                 return
             await wait_at_most(self._clock, _RETRY, self._log.changed(route, trial.route))

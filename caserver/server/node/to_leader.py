@@ -64,6 +64,10 @@ class SlowLeader(RateLimited):
     """The leader signs too late. Unlike a signing limit, that concerns a whole request."""
 
 
+class SlowHandshake(NotLeader):
+    """The port of a server is open, but its handshake has taken too long. So the server is busy, and no firewall is in the way."""
+
+
 class Hop(Protocol):
     """Connection to the other servers."""
 
