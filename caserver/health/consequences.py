@@ -22,7 +22,7 @@ _CAUSES = {
 # Without a leader, no backup is confirmed and no host logs in. And no advised command would work.
 _FOLLOW_LOST_LEADER = {"BackupOverdue", "HostsAway", "HostsSilent", "HoldersUnknown"}
 # These have their own remedy, which works only after the repair of other problems.
-_LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "CannotSignAsLeader"}
+_LATE = {"RevocationUnfinished", "RootDistrusted", "CleanupOwed", "CannotSignAsLeader", "BackupOverdue"}
 
 
 def with_causes(checks: Sequence[Check], *, is_led: bool = True) -> list[Check]:

@@ -155,12 +155,6 @@ class Facts:
         return {fault.peer: fault for fault in faults}
 
     @property
-    def cut_off(self) -> set[str]:
-        """The servers whose requests to the leader fail."""
-        told = (each for each in self.conditions if any(fault.code == "LeaderUnreachable" for fault in each.faults))
-        return {each.server for each in (*told, *(self.conditions[:1] if self.leader_fault else ()))}
-
-    @property
     def problems_of_ca(self) -> Sequence[Degradation]:
         """The problems that the leader and the other servers report."""
         return self.health.get("Degraded", ()) if self.health else ()

@@ -22,8 +22,6 @@ def check_fault(name: str, fault: Fault, server: str, facts: Facts) -> Check:
     if fault.code == DATA_LOST:
         return finding(fault.code, name, text, _replace_data(server, facts), lasted=fault.lasted, subject=server)
     remedy = _with_precautions(fault, fault.remedy or usual_remedy(fault.code, server), facts)
-    if fault.code == "BackupOverdue" and server in facts.cut_off:  # the leader confirms each backup
-        remedy = usual_remedy("LeaderUnreachable", server)
     return finding(fault.code, name, text, remedy, lasted=fault.lasted)
 
 

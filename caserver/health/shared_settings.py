@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 
 from caserver.health.facts import Facts
 from caserver.health.faults import Fault
@@ -36,40 +36,42 @@ _REMEDIES = {  # unless any equal value will do
 
 def setting_faults(facts: Facts) -> list[Fault]:
     """Return a fault for each setting in which the servers differ, and for a change of their datacenter."""
-    addresses = list(_other_addresses(facts))
-    # A server with a wrong address seems to listen elsewhere, so that difference would only mislead.
-    found = [*addresses, *_differences(facts, ignored="addresses.https" if addresses else "")]
+    addresses = dict(_other_addresses(facts))
+    found = [*addresses.values(), *_differences(facts, misplaced=addresses)]
     return found if any(each.code == "DatacenterDiffers" for each in found) else [*found, *_renaming(facts)]
 
 
-def _other_addresses(facts: Facts) -> Iterator[Fault]:
+def _other_addresses(facts: Facts) -> Iterator[tuple[str, Fault]]:
     """Servers try several addresses of a peer, so a wrong one breaks no link. But hosts get it, and certificates name it."""
     witnesses = defaultdict[str, defaultdict[str, list[str]]](lambda: defaultdict(list))
     for condition in facts.conditions:
-        for name, host in condition.hosts_of_servers:
+        for name, host in condition.hosts_of_servers if condition.serves_https else ():
             witnesses[name][host].append(condition.server)
     for name, by_host in sorted(witnesses.items()):
         if len(by_host) > 1:
-            reason = f"the servers differ in the address of {name} ({_by_value(by_host)}), so hosts may be unable to reach it"
+            reason = f"the servers give hosts different addresses for {name} ({_by_value(by_host)}), and a wrong one would fail"
             step = (
-                f"write the address at which hosts reach {name} into its `peer` block on all servers, and restart the "
-                "changed servers one at a time"
+                f"write the address at which hosts reach {name} into its `peer` block on all servers (behind NAT, also set "
+                f"bind_addr on {name}), and restart the changed servers one at a time"
             )
-            yield Fault("SettingsDiffer", reason, outside(step))
+            yield name, Fault("SettingsDiffer", reason, outside(step))
 
 
 def _by_value(servers: Mapping[str, Iterable[str]]) -> str:
     return "; ".join(f"{value} on {', '.join(sorted(names))}" for value, names in sorted(servers.items()))
 
 
-def _differences(facts: Facts, *, ignored: str) -> Iterator[Fault]:
+def _differences(facts: Facts, *, misplaced: Container[str]) -> Iterator[Fault]:
     """The state does not have these settings, so no rule can say which server is wrong."""
     servers = defaultdict[tuple[str, str], defaultdict[str, list[str]]](lambda: defaultdict(list))
     for condition in facts.conditions:
         for each in condition.shared:
-            servers[each.key, each.harm][each.value].append(condition.server)
+            if not (
+                each.key == "addresses.https" and condition.server in misplaced
+            ):  # it only seems to listen elsewhere
+                servers[each.key, each.harm][each.value].append(condition.server)
     for (key, harm), by_value in servers.items():
-        if len(by_value) > 1 and key != ignored:
+        if len(by_value) > 1:
             reason = f"the servers differ in the setting {key} ({_by_value(by_value)}), so {harm}"
             yield Fault(_CODES.get(key, "SettingsDiffer"), reason, _REMEDIES.get(key))
 

@@ -93,8 +93,9 @@ def _listing(servers: list[ListedServer], *, has_reports: bool, is_led: bool) ->
     )
     notes, voters = [], [each for each in servers if each["Voter"]]
     if not is_led:
-        lack = "gets no answer from the leader" if any(each["Leader"] for each in servers) else "knows no leader"
-        notes.append(f"The server that has answered {lack}, so it signs nothing. This list is its own view.")
+        knows_one = any(each["Leader"] for each in servers)
+        lack = "has got no answer from the leader" if knows_one else "knows no leader, so it signs nothing"
+        notes.append(f"The server that has answered {lack}. This list is its own view.")
     elif 2 * sum(each["Health"] == "unreachable" for each in voters) >= len(voters):
         notes.append("The leader reaches no majority of the servers, so the CA stops signing.")
     unlisted = [each for each in servers if has_reports and each["Health"] == "unknown" and not each["Voter"]]

@@ -47,7 +47,7 @@ async def test_a_follower_that_cannot_forward_says_so_everywhere(tmp_path):
         place.cluster.wait_for_log("cannot send requests to the leader", follower)
         ready = follower.get(READY)
 
-        assert ("gets no answer from the leader" in listing, " ok " in listing) == (True, False), listing
+        assert ("has got no answer from the leader" in listing, " ok " in listing) == (True, False), listing
         assert (ready.status, f"let {follower.name} reach the forward port" in ready.text) == (503, True)
         correct = partial(restart_with_block, place, follower, leader, forward_port=leader.forward_port)
         hands = Hand("reach the forward port", lambda: None), Hand("undo any change of forward_port", correct)

@@ -169,6 +169,7 @@ async def test_the_steps_after_an_undo_withdraw_the_weak_root(place):
     await follow(place, warning)
 
     assert warning.endswith(f"caserver roots withdraw {weak.id}")
+    assert "give up" not in warning
     assert await works_at_level_3(place)
     assert not place.broken_calls()
 
