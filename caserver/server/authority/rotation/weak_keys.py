@@ -148,5 +148,6 @@ def _withdrawal(gone: Sequence[CARoot], window: int, *, after: Remedy | None = N
     given = " and ".join(root.id[:ROOT_ID_SHOWN] for root in gone if root.is_given)
     loss = f" you can give up the root {given}," if given else ""
     condition = f"only if such programs fail,{loss} and no program has only a copy of a former root"
-    steps = wait(window, until="all services have new leaves").then(run("roots withdraw", gone[0].id))
+    plan = run("roots withdraw -dry-run", gone[0].id, to="see which roots go with it, and which services would break")
+    steps = wait(window, until="the servers have sent new leaves").then(plan).then(run("roots withdraw", gone[0].id))
     return (after.then(steps) if after else steps).given(condition)
