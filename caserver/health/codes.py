@@ -138,15 +138,17 @@ CODES = READY_CODES | {
     "LeaderUnreachable": Code(
         "A server knows the leader, but its requests to the leader fail. So its clients get no new leaves. The follower "
         "itself reports the failure at once, unless its leader has changed.",
-        outside("let {server} reach the forward port of the leader")
+        outside("let {server} reach the forward port of the leader, also through firewalls")
         .otherwise(_SAME_PORT)
         .otherwise(outside("check that the leader is not overloaded")),
         grace=GRACE,
         names_server=True,
     ),
     "ServerSilent": Code(
-        "A server is connected, but has not reported the result of its trial.",
-        outside("let the servers reach the forward port of {server}").otherwise(_SAME_PORT).otherwise(SERVER_DOWN),
+        "A server is connected, but does not answer at its forward port, or has not reported the result of its trial.",
+        outside("let the servers reach the forward port of {server}, also through firewalls")
+        .otherwise(_SAME_PORT)
+        .otherwise(SERVER_DOWN),
         grace=GRACE,
     ),
     "ServerBehind": Code(

@@ -11,7 +11,15 @@ from caserver.remedies import runbook
 
 SIGNING = "signing"
 _PREVENT_TRIALS = {"ClockSkew", "CARootExpired", "CAChainExpired", "CANotYetValid"}
-_CANNOT_SIGN = {"SigningFails", "CannotSignAsLeader", "KeyUnreachable", "ClockSkew", "CATrouble"}
+_CANNOT_SIGN = {
+    "SigningFails",
+    "CannotSignAsLeader",
+    "KeyUnreachable",
+    "ClockSkew",
+    "CATrouble",
+    "LeaderUnreachable",
+    "ServerSilent",
+}
 
 
 def check_signing(facts: Facts, reported: Sequence[Check]) -> list[Check]:

@@ -356,7 +356,7 @@ def assemble(
         faults=lambda: (*of_parts(named=False), *of_state()),
         expiries=expiries,
         misunderstanding=lambda: leader.misunderstanding,
-        cut_off=conditions.leader_trial.cut_off,
+        cut_off=conditions.peer_trials.cut_off,
         needs_https=lambda: bool(settings().public_https) and not settings().http.allow_insecure_http,
     )
     backups = Backups(
@@ -430,7 +430,7 @@ def assemble(
         "keys of auth methods": key_sets.run,
         "count of refusals": refusals.run,
         "leader watch": health.watch_leader,
-        "trial of the leader": conditions.leader_trial.run,
+        "trials of peers": conditions.peer_trials.run,
         "quorum watch": health.watch_quorum,
         "list watch": health.watch_list,
         "expiry watch": health.watch_expiry,

@@ -9,7 +9,7 @@ Begin with ``leaf_cache``.
 * ``to_leader``: forwards a request, and retries during an election. ``channel``: its connection.
   ``frames``: its encoding.
 * ``gate``: checks tokens on a follower, whose copy may be outdated.
-  ``conditions``: each server's trials, and the age of faults. ``leader_trial``: whether a follower reaches its leader.
+  ``conditions``: each server's trials, and the age of faults. ``peer_trials``: whether its requests reach other servers.
 * ``datacenter_guard``: keeps a server with another datacenter from signing.
 * ``receipts``: exchanges the records of holders. ``record_keeper``: when they go to the disk.
   ``record_file``: their file format.

@@ -18,7 +18,7 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.authority.access.key_sets import KeySets
 from caserver.server.authority.authority import Authority
 from caserver.server.config.comparisons import COMPARISONS, OwnSettings, shared_values
-from caserver.server.node.leader_trial import LeaderTrial
+from caserver.server.node.peer_trials import PeerTrials
 from caserver.server.node.to_leader import LeaderClient
 from caserver.server.operations import former_health
 from caserver.server.operations.health import ConditionRead, ReadCondition
@@ -62,7 +62,7 @@ class Conditions:
         self._of_server = of_server
         self.of_state = of_state
         self._clock = clock
-        self.leader_trial = LeaderTrial(log, leader=leader, clock=clock)
+        self.peer_trials = PeerTrials(log, leader=leader, clock=clock)
         self.handlers: Handlers = {ReadCondition: self._answer}
 
     async def own(self, request: ReadCondition) -> Condition:
@@ -135,8 +135,8 @@ class Conditions:
                 yield fault
 
     async def _answer(self, caller: Caller, request: ReadCondition) -> ConditionRead:
-        """Add the way to the leader. A server that judges the cluster itself tries that way with its own requests."""
-        own, faults = await asyncio.gather(self.own(request), self.leader_trial.faults())
+        """Add the ways to the leader and back. A server that judges the cluster itself tries its ways with its own requests."""
+        own, faults = await asyncio.gather(self.own(request), self.peer_trials.faults(caller.source))
         own = own._replace(faults=(*own.faults, *faults))
         asker = self._log.leadership.releases.get(caller.source)
         former = former_health.Condition.of(own)

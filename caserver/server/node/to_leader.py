@@ -131,7 +131,7 @@ class LeaderClient:
         self._unreadable: _Unreadable | None = None
         self._late_since = -inf  # monotonic; the first late leaves of an overload
         self._late_at = -inf  # the last ones
-        self.undelivered = asyncio.Event()  # a request has not reached the leader; ``LeaderTrial`` clears it
+        self.undelivered = asyncio.Event()  # a request has not reached the leader; ``PeerTrials`` clears it
 
     @property
     def misunderstanding(self) -> str:

@@ -35,6 +35,21 @@ async def test_a_wrong_own_address_is_named_although_the_others_know_the_right_o
         assert f"127.0.0.4 on {odd.name}" in operator.diary[0]
 
 
+async def test_a_follower_that_nobody_can_call_does_not_say_that_it_could_take_over(tmp_path):
+    with real(tmp_path) as place:
+        follower, other = place.cluster.followers()
+        (closed,) = free_ports(1)
+        restart_with_block(place, other, follower, forward_port=closed)
+        linked(place.cluster)
+
+        printed = await place.type(["doctor", "-wait=0s"])
+
+        text = " ".join(printed.text.split())
+        assert f"on {other.name}: requests to {follower.name} at {LOOPBACK}:{closed} get no answer" in text
+        assert (bool(printed.code), "could take over" in text) == (True, False)
+        give_back([closed])
+
+
 async def test_a_follower_that_cannot_forward_says_so_everywhere(tmp_path):
     with real(tmp_path, performance={"raft_multiplier": 2, "rpc_hold_timeout": "2s"}) as place:
         leader, follower = place.cluster.leader(), place.terminal

@@ -22,7 +22,7 @@ def is_cut_off(site):
 
 
 async def test_a_failed_request_begins_the_trial_and_a_repair_ends_it_without_a_request():
-    async with site_of("n2") as site, Supervisor().running("trial", site.world.node.conditions.leader_trial.run):
+    async with site_of("n2") as site, Supervisor().running("trial", site.world.node.conditions.peer_trials.run):
         world = site.world
         leader = world.hop.servers.pop("n1")
         reading = asyncio.ensure_future(get(world, "/v1/operator/raft/configuration", MASTER))
@@ -48,12 +48,12 @@ async def test_a_leader_that_is_only_slow_keeps_its_followers_ready(outcome):
     async with site_of("n2") as site:
         world = site.world
         del world.hop.servers["n1"]
-        await site.while_time_passes(world.node.conditions.leader_trial.faults())
+        await site.while_time_passes(world.node.conditions.peer_trials.faults())
 
         world.hop.send = lambda *_: outcome()
         await world.clock.advance(ELECTION_GRACE + 2 * DROP_AFTER)
 
-        assert await site.while_time_passes(world.node.conditions.leader_trial.faults())
+        assert await site.while_time_passes(world.node.conditions.peer_trials.faults())
         assert not is_cut_off(site)
 
 
