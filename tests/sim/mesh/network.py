@@ -79,6 +79,7 @@ class _Wire:
         self._arrived = deque[bytes]()  # signs of life, then the answer, which is empty after a reset
         self._far: Transport | None = None
         self.sock: _Wire | None = None
+        self.has_begun_tls = False  # no simulated handshake is reset
         self.calls = 0
 
     def connect(self) -> None:
