@@ -80,13 +80,20 @@ def check_by_requests(
             f"the service answers your certificate with HTTP status {status}, and an invalid one with {foreign}"
         ), None
     result = f"the service verifies your certificate (HTTP status {status}), and refuses an invalid one ({foreign})"
-    found = Check(_NAME, result + ("; its access rules may refuse your service" if status in _REFUSALS else ""))
+    found = Check(_NAME, result + _doubt(status))
     if status not in _REFUSALS and status_of(()) == status:
         repair = outside(
             "let it require a certificate, unless it must serve everybody; in nginx, set ssl_verify_client on"
         )
         found = _warning(f"{result}, but clients without a certificate also get {status}", _unless_page(496, repair))
     return found, lambda chain: status_of(chain) == status
+
+
+def _doubt(status: int) -> str:
+    """Return what a status says beyond the check of the certificate."""
+    if status in _NO_UPSTREAM:
+        return "; its own calls to other services may fail, which only its log shows"
+    return "; its access rules may refuse your service" if status in _REFUSALS else ""
 
 
 def _unless_page(refusal: int, repair: Remedy) -> str:

@@ -55,6 +55,13 @@ def test_requests_show_the_roots_of_a_server_whose_handshake_accepts_everything(
     assert (peer.severity, "has not loaded" in roots.result, bool(roots.remedy)) == ("ok", is_outdated, is_outdated)
 
 
+@pytest.mark.parametrize(("status", "is_doubted"), [(200, False), (502, True)])
+def test_a_bad_gateway_is_not_taken_for_a_working_service(status, is_doubted):
+    _, peer = checks(ACTIVE, own=NEW, verifies=False, statuses=(status, 400))
+
+    assert ("calls to other services may fail" in peer.result) == is_doubted
+
+
 @pytest.mark.parametrize("statuses", [(200, 200), (400, 400), (200, 502), (200, 302), (None, 400), (200, None)])
 def test_only_the_refusal_of_a_forged_leaf_shows_that_a_server_verifies(statuses):
     assert [each.severity for each in checks(ACTIVE, own=NEW, verifies=False, statuses=statuses)] == ["warning"] * 2
