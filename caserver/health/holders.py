@@ -60,8 +60,11 @@ def names_of(group: HolderGroup) -> str:
 
 
 def _title(holder: Straggler) -> str:
-    name = short_name(holder["Holder"]) if "ID" in holder else holder["Holder"]  # an older server needs the whole name
-    return f"{holder['Service']} on {name}"
+    return f"{holder['Service']} on {_name(holder)}"
+
+
+def _name(holder: Straggler) -> str:
+    return short_name(holder["Holder"]) if "ID" in holder else holder["Holder"]  # an older server needs the whole name
 
 
 def _first(names: Sequence[str], total: int) -> str:
@@ -120,7 +123,7 @@ def _check_left_behind(holders: Sequence[Straggler]) -> list[Check]:
     if first := next((each for each in holders if "ID" in each and each["Holder"] != UNKNOWN_HOLDERS), None):
         remedy = remedy.otherwise(
             run("holders dismiss", first["ID"]),
-            f"only if {_title(first)} no longer runs or is listed as current under another name",
+            f"only if every service on {_name(first)} no longer runs or is listed as current under another name",
         )
     return [finding("HolderBehind", "holders", text, remedy)]
 

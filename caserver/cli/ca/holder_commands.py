@@ -110,7 +110,7 @@ COMMANDS = (
     ),
     Command(
         words="holders dismiss",
-        description="Declare that a holder no longer runs. Then nothing waits for it or warns of it. A connected holder "
+        description="Declare that a holder no longer runs, with all its services. Then nothing waits for it or warns of it. A connected holder "
         "cannot be dismissed, and a holder that calls again counts again. Its leaf stays valid; for a stolen holder, use "
         "`caserver revoke`.",
         example="caserver holders dismiss web-1",

@@ -108,7 +108,8 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
 
 def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:
     """Return the remedy for a holder that is silent or out of contact; for any other, the given one."""
-    gone = "the pods of ALL Secrets of this signer are gone" if finding.is_secret else "it is gone"
+    # A dismissal concerns every service under that ID.
+    whole = "the pods of ALL Secrets of this signer are" if finding.is_secret else "the holder with all its services is"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
@@ -116,7 +117,7 @@ def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismiss
         # An agent that has since joined as a host, or that has another state file, has another name.
         has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
         moved = " or its agent is listed as current under another name" if has_token else ""
-        remedy = remedy.otherwise(dismissal, f"only if {gone} for good{moved}")
+        remedy = remedy.otherwise(dismissal, f"only if {whole} gone for good{moved}")
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"
         remedy = outside(

@@ -40,7 +40,7 @@ async def test_each_offline_agent_has_a_dismissal_to_type(fleet, run):
     await fleet.stop(await fleet.checked("web-1"), await fleet.checked("web-2"))
     output = await run("holders")
 
-    assert output.count("gone for good") == 1
+    assert output.count("with all its services is gone for good") == 1
     assert await type_commands(run, output, "holders dismiss") == 2
     assert await remedies(run) == []
 

@@ -118,6 +118,8 @@ async def test_skipped_holders_share_one_warning_and_only_a_checked_program_fail
     (failure, text), *warnings = sorted(each for each in await findings(place) if " on host " in each[1])
     assert (failure, text.partition(":")[0]) == ("FAIL", "db on host nginx")
     assert warnings == [("WARN", "offline, and without the present roots: db on host one, db on host two")]
+    # The command dismisses all services of that holder, so its condition must not name only one.
+    assert "only if every service on host one no longer runs" in " ".join((await place.type(["doctor"])).text.split())
 
 
 async def test_a_forgotten_reload_stands_out_before_and_after_a_revocation(place):
