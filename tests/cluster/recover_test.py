@@ -60,7 +60,7 @@ def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(t
         assert imported(odd, [exported(odd)], "-survivor").returncode == 0
         cluster.start(odd)
 
-        cluster.wait_for_log("keep the one that has a leader running", leader)
+        cluster.wait_for_log("keep the one running whose `caserver status` shows a leader", leader)
         wait_for("an answer", partial(odd.try_get, "/v1/status/live"))
         assert [bool(node.get("/v1/status/leader").json()) for node in (leader, odd)] == [True, False]
         cluster.stop(odd)

@@ -27,7 +27,7 @@ _OTHER_RESTORE = (
     "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config)"
 )
 _REJOIN = (  # an import stops all servers, so it is never the advice while some of them work
-    "run `caserver status` at both; keep the one that has a leader running (if both have one, the one that your hosts should "
+    "keep the one running whose `caserver status` shows a leader (if both have one, the one that your hosts should "
     "use), stop the other, move the files out of its data_dir, and start it with -rejoin"
 )
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state

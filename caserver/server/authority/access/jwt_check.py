@@ -47,7 +47,7 @@ class Bearer(NamedTuple):
             )
         found = services_of(state.acl.rules_of(self.method.name), values_of(self.claims, self.method.config))
         if not found:
-            raise NotVerified("no binding rule matches")
+            raise NotVerified("no binding rule matches; compare its claims with the selectors of the binding rules")
         return found
 
 
