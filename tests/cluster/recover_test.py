@@ -60,7 +60,7 @@ def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(t
         assert imported(odd, [exported(odd)], "-survivor").returncode == 0
         cluster.start(odd)
 
-        cluster.wait_for_log("keep the one running whose `caserver status` shows a leader", leader)
+        cluster.wait_for_log(f"has had no leader since: keep {leader.name} running, stop {odd.name}, move", leader)
         wait_for("an answer", partial(odd.try_get, "/v1/status/live"))
         assert [bool(node.get("/v1/status/leader").json()) for node in (leader, odd)] == [True, False]
         cluster.stop(odd)
@@ -161,7 +161,7 @@ def test_refused_imports_change_nothing(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         cluster.start(first, second)
         cluster.wait_for_log("it has generation 0", second)
-        cluster.wait_for_log("missed a `caserver recover import`", first)
+        cluster.wait_for_log(f"keep the data of {second.name}: {first.name} missed a `caserver recover import`", first)
         assert all(node.running for node in (first, second))
         for node in (first, second):
             cluster.kill(node)
