@@ -150,6 +150,7 @@ CODES = READY_CODES | {
         .otherwise(_SAME_PORT)
         .otherwise(SERVER_DOWN),
         grace=GRACE,
+        names_server=True,
     ),
     "ServerBehind": Code(
         "A server is connected, but does not keep up with the leader.",

@@ -24,8 +24,10 @@ BUSY = 8  # seconds; longer than a cut connection lasts
 
 
 @asynccontextmanager
-async def channel(name, serve=None, peer=(LOOPBACK, 1)):
-    started = Channel(NodeIdentity(Keyring([b"k" * 32]), name), address_of=lambda _: peer, bind=(LOOPBACK, 0))
+async def channel(name, serve=None, peer=(LOOPBACK, 1), **options):
+    started = Channel(
+        NodeIdentity(Keyring([b"k" * 32]), name), address_of=lambda _: peer, bind=(LOOPBACK, 0), **options
+    )
     await started.start(serve)
     try:
         yield started
@@ -33,8 +35,8 @@ async def channel(name, serve=None, peer=(LOOPBACK, 1)):
         await started.close(grace=0)
 
 
-async def confirmation(address):
-    async with channel("n1", peer=address) as follower:
+async def confirmation(address, **options):
+    async with channel("n1", peer=address, **options) as follower:
         return decode_answer(
             await follower.send("n2", encode_request(Caller(), ReadIndex()), ReadIndex.operation.timeout)
         )
@@ -57,6 +59,15 @@ async def test_a_peer_that_is_too_busy_for_a_handshake_differs_from_a_blocked_on
             with pytest.raises(NotLeader) as raised:
                 await confirmation(busy.getsockname())
             assert raised.type is expected
+
+
+async def test_a_detour_that_stays_silent_is_followed_by_the_real_address():
+    async def serve(_caller, _request):
+        return ReadAt(7)
+
+    async with channel("n2", serve) as leader:
+        with socket.create_server(("127.0.0.4", leader.address[1])):
+            assert await confirmation(leader.address, detour_of=lambda _: "127.0.0.4") == ReadAt(7)
 
 
 def test_a_cut_network_ends_the_connection_before_the_timeout_of_a_request():

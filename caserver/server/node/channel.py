@@ -281,7 +281,7 @@ class Channel:
             raise NotLeader(f"{node} is not among the known servers")
         host, port = address
         if (detour := self._detour_of(node)) is not None:
-            with suppress(aiohttp.ClientError, OSError):  # it may lead only to the port of Raft
+            with suppress(aiohttp.ClientError, OSError, SlowHandshake):  # it may lead only to the port of Raft
                 return await self._open(node, detour, port)
         return await self._open(node, host, port)
 

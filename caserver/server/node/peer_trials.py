@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any
 
 import structlog
@@ -40,7 +41,7 @@ class _Trial:
     route: object  # that it tries
     since: float  # monotonic
     asking: asyncio.Future[None] = field(init=False)  # ends with an answer, with that route, or with the link of Raft
-    is_undelivered: bool = False  # its latest request; a slow peer gets the request, and answers late
+    undelivered_since: float = inf  # of all requests up to the latest; a slow peer gets a request, and answers late
 
 
 class PeerTrials:
@@ -66,9 +67,9 @@ class PeerTrials:
                 trial.asking.cancel()
 
     async def _follow(self, trial: _Trial) -> None:
-        while self._is_failing(trial) and not self.cut_off():
-            await wait_at_most(self._clock, _RETRY, asyncio.wait([trial.asking]))
-        if fault := self.cut_off():
+        await wait_at_most(self._clock, ELECTION_GRACE, asyncio.wait([trial.asking]))
+        if self._is_failing(trial):
+            fault = self._fault(trial)
             _log.warning("cannot send requests to the leader", reason=fault.reason, remedy=str(fault.remedy))
         await asyncio.wait([trial.asking])
 
@@ -83,10 +84,8 @@ class PeerTrials:
     def cut_off(self) -> Fault | None:
         """Return the fault if requests have long been unable to reach the leader. An overloaded leader causes none."""
         trial = self._latest.get(self._log.leadership.leader or "")
-        if trial is None or not (trial.is_undelivered and self._is_failing(trial)):
-            return None
-        fault = self._fault(trial)
-        return fault if fault.lasted >= ELECTION_GRACE else None
+        is_lasting = trial is not None and self._clock.monotonic() - trial.undelivered_since >= ELECTION_GRACE
+        return self._fault(trial) if trial and is_lasting and self._is_failing(trial) else None
 
     def _begin(self, peer: str) -> _Trial | None:
         """Return the trial in progress, or a new one; None for this server, and if Raft shows the fault."""
@@ -113,7 +112,9 @@ class PeerTrials:
         place = f" at {host_port(address.host, address.forward_port)}" if address and address.forward_port else ""
         lasted = self._clock.monotonic() - trial.since
         if not trial.is_to_leader:
-            reason = f"requests to {trial.peer}{place} get no answer, so it must not become the leader"
+            reason = (
+                f"{leadership.node} gets no answer from {trial.peer}{place}, so {trial.peer} must not become the leader"
+            )
             return Fault("ServerSilent", reason, usual_remedy("ServerSilent", trial.peer), lasted=lasted)
         reason = f"{leadership.node} gets no answer from the leader {trial.peer}{place}"
         return Fault("LeaderUnreachable", reason, usual_remedy("LeaderUnreachable", leadership.node), lasted=lasted)
@@ -123,10 +124,12 @@ class PeerTrials:
         caller = Caller(source=self._log.leadership.node)
         request: Request[Any] = ReadIndex() if trial.is_to_leader else ReadCertificates()
         while self._is_current(trial):
+            began = self._clock.monotonic()
             try:  # leaves that take longer are dropped, too
                 await within(self._clock, DROP_AFTER, self._leader().ask(trial.peer, caller, request))
             except (CaserverError, TimeoutError) as exc:
-                trial.is_undelivered = isinstance(exc, NotLeader) and not isinstance(exc, SlowHandshake)
+                is_undelivered = isinstance(exc, NotLeader) and not isinstance(exc, SlowHandshake)
+                trial.undelivered_since = min(trial.undelivered_since, began) if is_undelivered else inf
             else:
                 return
             await wait_at_most(self._clock, _RETRY, self._log.changed(route, trial.route))

@@ -65,7 +65,7 @@ class SlowLeader(RateLimited):
 
 
 class SlowHandshake(NotLeader):
-    """The port of a server is open, but its handshake has taken too long. So the server is busy, and no firewall is in the way."""
+    """The port of a server is open, but its handshake has taken too long. An overload of that server can cause this."""
 
 
 class Hop(Protocol):

@@ -45,7 +45,7 @@ async def test_a_follower_that_nobody_can_call_does_not_say_that_it_could_take_o
         printed = await place.type(["doctor", "-wait=0s"])
 
         text = " ".join(printed.text.split())
-        assert f"on {other.name}: requests to {follower.name} at {LOOPBACK}:{closed} get no answer" in text
+        assert f"ServerSilent: {other.name} gets no answer from {follower.name} at {LOOPBACK}:{closed}" in text
         assert (bool(printed.code), "could take over" in text) == (True, False)
         give_back([closed])
 

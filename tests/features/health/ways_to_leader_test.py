@@ -56,6 +56,12 @@ async def test_a_leader_that_is_only_slow_keeps_its_followers_ready(outcome):
         assert await site.while_time_passes(world.node.conditions.peer_trials.faults())
         assert not is_cut_off(site)
 
+        del world.hop.send  # a failed delivery begins a grace of its own
+        await world.clock.advance(ELECTION_GRACE - 1)
+        assert not is_cut_off(site)
+        await world.clock.advance(DROP_AFTER + 3)
+        assert is_cut_off(site)
+
 
 @pytest.mark.parametrize(("silence", "words"), [(0.9, "runs, but is not connected to n1"), (9.0, "is down or cut off")])
 async def test_before_the_end_of_an_upgrade_a_third_server_knows_that_a_peer_runs(silence, words):
