@@ -114,7 +114,9 @@ def test_the_address_of_a_service_is_not_taken_for_the_name_that_clients_use(clu
         command = ["doctor", f"-http-addr={leader.url}", f"-tls={url.removeprefix('https://')}"]
         assert (main(command, {}), "server name" in capsys.readouterr().out) == (0, False)
         assert main([*command, "-server-name=127.0.0.1"], {}) == 0
-        assert "WARN  server name  clients that verify 127.0.0.1" in capsys.readouterr().out
+        out = capsys.readouterr().out
+        assert "WARN  server name  clients that verify 127.0.0.1" in out
+        assert "let clients verify the DNS name shop.example.org" in " ".join(out.split())
 
 
 def test_a_leaf_without_names_lacks_the_name_that_clients_verify(cluster, root, capsys):
