@@ -138,6 +138,16 @@ async def test_a_program_that_presents_only_the_leaf_is_told_to_take_the_whole_f
     assert {"whole file" in line["remedy"] for line in logs if "outdated" in line} == {True}
 
 
+async def test_a_program_that_should_reload_by_itself_is_told_so(rig):
+    shown = rig.host.identities.leaves["web"].chain_pem
+    async with rig.agent(self_reload=True, check=CHECK):
+        serve_only(rig, [], Handshake(shown))
+        with capture_logs() as logs:
+            await rig.after(200, rig.host.renew)
+
+    assert ["self_reload is set" in line["remedy"] for line in logs if "outdated" in line] == [True]
+
+
 async def test_the_leaf_of_another_service_is_named_and_causes_only_a_few_reloads(rig):
     serve_only(rig, [], other_certificate())
     with capture_logs() as logs:
