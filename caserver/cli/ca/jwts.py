@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 from base64 import urlsafe_b64decode
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Literal
 from urllib.parse import urlsplit
 
 from caserver.cli.calls import routes
-from caserver.cli.calls.api import API, api_flags
+from caserver.cli.calls.api import API, CallFailed, api_flags
 from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import Command, Flag, Kind, Parsed, Subject, Takes, UsageError
+from caserver.cli.frame.own_flags import typable
 from caserver.cli.printers.output import format_flag, table, warn
 from caserver.cli.printers.results import show_data, with_result
 from caserver.pki import cloud_limits
+from caserver.remedies import run
 
 if TYPE_CHECKING:
     from caserver.common.answers.jwts import JWT, Issuer, IssuerChange, JWTRequest
@@ -72,7 +75,27 @@ def _algorithm(given: str) -> Literal["ES256", "RS256"]:
 
 
 def _disable(parsed: Parsed, environ: Mapping[str, str]) -> None:
-    _report(parsed, API(parsed, environ).ask(_CHANGE, routes.DELETE_CA_JWT_ISSUER))
+    api = API(parsed, environ)
+    warnings = []
+    with suppress(CallFailed):  # the change reports its own error
+        warnings = _loss_of_settings(api.ask(None, routes.GET_CA_JWT_ISSUER, query={"stale": ""}))
+    issuer = api.ask(_CHANGE, routes.DELETE_CA_JWT_ISSUER)
+    warn(warnings)
+    _report(parsed, issuer)
+
+
+def _loss_of_settings(issuer: Issuer) -> list[str]:
+    """Return a warning if verifiers depend on settings that a plain ``enable`` would not bring back."""
+    if not issuer["Enabled"] or not (issuer["URL"] or issuer["Algorithm"] != _ALGORITHMS[0]):
+        return []
+    settings = {
+        "url": issuer["URL"] or _NONE,
+        "algorithm": issuer["Algorithm"],
+        "ttl": issuer["TTL"],
+        "rotation-period": issuer["RotationPeriod"],
+    }
+    again = run("jwt-issuer enable", *(f"-{flag}={value}" for flag, value in settings.items()), to="get them back")
+    return [f"the settings of the issuer are erased; {typable(again)}"]
 
 
 def _rotate(parsed: Parsed, environ: Mapping[str, str]) -> None:

@@ -46,7 +46,8 @@ _log = structlog.get_logger("caserver.authority.jwts")
 
 def turned_off() -> Conflict:
     """Return the refusal of a request that needs JWT-SVIDs."""
-    return Conflict("JWT-SVIDs are off").with_remedy(run("jwt-issuer enable", to="turn them on"))
+    to = "turn them on (add -url and -algorithm if your verifiers need OIDC discovery or RS256)"
+    return Conflict("JWT-SVIDs are off").with_remedy(run("jwt-issuer enable", to=to))
 
 
 def _enabled(state: CAState, _leadership: Leadership) -> JWTIssuer | None:
