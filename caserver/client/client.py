@@ -27,6 +27,7 @@ from caserver.client.failures import (
     NotConnected,
     UnexpectedResponse,
     decoded_json,
+    with_lost_token,
 )
 from caserver.commands import System
 from caserver.common.net import error_headers, signs_of_life
@@ -376,7 +377,7 @@ class Client:
         if self._through and response.status in _NOT_PASSED and response.headers.get_content_type() == "text/html":
             # A proxy that intercepts TLS has not reached this server, so the caller should try the next one.
             return self._unanswered(method, target, f"{self._through}: {error}")
-        return error
+        return with_lost_token(error, self._settings.token)
 
     def _target(self, path: str, query: Mapping[str, str] | None) -> str:
         return self._prefix + path + (f"?{urlencode(sorted(query.items()))}" if query else "")
@@ -453,9 +454,8 @@ class Client:
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
             cause = cause_of(exc, route, dialed, self._port_hint, in_handshake=connection.has_begun_tls)
             message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
-            facts = self._values(cause.reason)
-            if cause.proxy:
-                facts["proxy"] = cause.proxy
+            facts = self._values(cause.reason) | ({"proxy": cause.proxy} if cause.proxy else {})
+            facts |= {"stage": "handshake"} if connection.has_begun_tls and not route.is_tunnel else {}
             raise NotConnected(message, cause.remedy, code=cause.code, values=facts) from exc
         self._through = route.through if route.is_tunnel else ""
         if self._interrupted:

@@ -13,6 +13,10 @@ from caserver.common.net.tls_errors import NOT_TLS
 
 _OUT_OF_DATE = {9: "is not yet valid", 10: "has expired"}  # by code of OpenSSL, whose own words vary with its version
 _INTERCEPTS = "if the proxy intercepts TLS, exempt the servers from that"
+_STALLED = (
+    "restart the server if it hangs; if it answers other machines, check that the network passes packets of full size (MTU), "
+    "because a handshake needs them"
+)
 _CLOSED = (
     "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
     "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
@@ -50,6 +54,8 @@ def cause_of(exc: OSError, route: Route, dialed: str, hint: str, *, in_handshake
         hint += f"; {route.note}"
     if in_handshake and isinstance(exc, ConnectionResetError):  # it has closed the connection with our bytes unread
         code, remedy = ConnectionCode.HANDSHAKE_FAILED, _CLOSED  # a proxy is not used while the direct dial works
+    elif in_handshake and isinstance(exc, TimeoutError):
+        hint, remedy = f"; the port is open, but the TLS handshake has got no answer{hint}", _STALLED
     elif not (route.note or route.is_local):
         remedy += "; if this host needs a proxy, set HTTPS_PROXY"
         proxy = "unset"

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any
 
 from caserver.common.former_sentences.errors import code_of_answer
+from caserver.common.text.fields import Secret
 from caserver.errors import ErrorCode, known_code
 
 # The address replaces that of the environment, where the same failure would follow.
@@ -97,8 +98,18 @@ class ConnectionFailed(ClientError):
 class NotConnected(ConnectionFailed):
     """There was no connection, so the request was not sent.
 
-    The value ``proxy`` is "failed" if a proxy was tried, too, and "unset" if the server is remote and no proxy is set.
+    The value ``proxy`` is "failed" if a proxy was tried, too, and "unset" if the server is remote and no proxy is set. The value
+    ``stage`` is "handshake" if the port of the server was open.
     """
+
+
+def with_lost_token(error: UnexpectedResponse, sent: Secret | None) -> UnexpectedResponse:
+    """Add the remedy for a server that has seen no token, although the request had one."""
+    if error.code is ErrorCode.TOKEN_REQUIRED and sent is not None and sent.reveal() not in {"", "anonymous"}:
+        error.remedy = (
+            "let the proxy in front of the server pass the header X-Consul-Token, or use the address of a server"
+        )
+    return error
 
 
 def decoded_json(body: bytes | str) -> Any:

@@ -110,9 +110,13 @@ def _refusal(error: UnexpectedResponse, action: Attempt | None) -> str:
         return "the server reaches no leader"  # there may be one, behind a blocked port
     if error.code is ErrorCode.UNKNOWN_TOKEN and action and action.may_be_unknown:
         return "it does not exist, or the servers do not know your own token"
+    if error.code is ErrorCode.TOKEN_REQUIRED and error.remedy:  # the client has sent one
+        return "your token has not reached the server"
     if template := _REFUSALS.get(error.code):
         name = error.values.get("name")
-        return template.format_map({**error.values, "on_name": f' on "{name}"' if name else ""})
+        is_last_right = error.code is ErrorCode.MISSING_PERMISSION and error.values.get("permission") == "acl:write"
+        rescue = "\nIf no token has that permission any more, follow: caserver help lost-token" * is_last_right
+        return template.format_map({**error.values, "on_name": f' on "{name}"' if name else ""}) + rescue
     return "" if error.text else f"the server has answered with status {error.status}"
 
 
@@ -131,6 +135,8 @@ def _unanswered(error: ConnectionFailed, action: Attempt | None) -> Wording:
 def _remedy(error: ConnectionFailed) -> str:
     proxy = error.values.get("proxy")
     if error.code not in _NO_SERVER or error.code is ConnectionCode.UNKNOWN_HOST or proxy == "failed":
+        return error.remedy
+    if error.values.get("stage") == "handshake" and error.code is ConnectionCode.CONNECT_TIMEOUT:
         return error.remedy
     if proxy == "unset":
         return f"{_CHECK_THE_SERVER}; if this host needs a proxy, set HTTPS_PROXY"

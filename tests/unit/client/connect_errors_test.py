@@ -64,3 +64,18 @@ def test_a_reset_handshake_gets_no_advice_to_set_a_proxy_because_the_direct_way_
         typed(words, {"HTTPS_PROXY": f"http://{proxy.address}"})
 
     assert ("set HTTPS_PROXY" in printed.text, proxy.heads) == (False, [])
+
+
+def test_a_handshake_that_stalls_is_not_taken_for_a_server_that_is_down():
+    route = Route(Proxy(), "ca.test", 8501, obstacle="")
+    cause = cause_of(TimeoutError(), route, "tcp ca.test:8501", "", in_handshake=True)
+
+    assert (cause.code, "the port is open" in cause.reason, cause.proxy) == (ConnectionCode.CONNECT_TIMEOUT, True, "")
+
+
+@pytest.mark.slow
+def test_a_command_names_the_causes_of_a_handshake_that_stalls():
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        printed = typed(["roots", f"-http-addr=https://127.0.0.1:{silent.getsockname()[1]}"], {})
+
+    assert ("(MTU)" in printed.text, "server runs" in printed.text) == (True, False), printed.text
