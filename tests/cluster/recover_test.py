@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from functools import partial
 from pathlib import Path
 
@@ -60,7 +61,7 @@ def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(t
         assert imported(odd, [exported(odd)], "-survivor").returncode == 0
         cluster.start(odd)
 
-        cluster.wait_for_log(f"has had no leader since: keep {leader.name} running, stop {odd.name}, move", leader)
+        cluster.wait_for_log("if it was a mistake and has served nothing, keep the other", leader)
         wait_for("an answer", partial(odd.try_get, "/v1/status/live"))
         assert [bool(node.get("/v1/status/leader").json()) for node in (leader, odd)] == [True, False]
         cluster.stop(odd)
@@ -71,6 +72,35 @@ def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(t
         cluster.wait_for_log("promoted to voter", odd)
         witness.leaf(odd, "after")
         check_invariants(cluster, witness)
+
+
+def test_old_disks_that_elect_a_leader_give_way_to_the_recovered_server(tmp_path: Path) -> None:
+    with Cluster(tmp_path).start_ready() as cluster:
+        kept, *old = cluster.nodes
+        stop(cluster)
+        for node in old:
+            shutil.copytree(node.data_dir, tmp_path / f"old-{node.name}")
+        cluster.start_ready()
+        assert kept.configure(LeafCertTTL="48h").status == 200
+        before = told(kept)
+        stop(cluster)
+        files = [exported(kept)]
+        assert imported(kept, files, "-survivor").returncode == 0
+        for node in old:
+            node.wipe()
+            shutil.copytree(tmp_path / f"old-{node.name}", node.data_dir, dirs_exist_ok=True)
+        cluster.start()
+        cluster.wait_ready(*old)
+
+        cluster.wait_for_log("keep the server that got it, even if only the other has a leader", kept)
+        for node in old:
+            cluster.stop(node)
+            node.wipe()
+            assert imported(node, files, "-survivor").returncode == 0
+        cluster.start(*old)
+
+        cluster.wait_ready()
+        assert all(told(node) == before for node in cluster)
 
 
 def test_a_lost_majority_is_recovered_from_the_survivor_only_with_the_flag(tmp_path: Path) -> None:
@@ -161,7 +191,7 @@ def test_refused_imports_change_nothing(tmp_path: Path) -> None:
         assert done.returncode == 0, done.stderr
         cluster.start(first, second)
         cluster.wait_for_log("it has generation 0", second)
-        cluster.wait_for_log(f"keep the data of {second.name}: {first.name} missed a `caserver recover import`", first)
+        cluster.wait_for_log("they differ in a `caserver recover import`", first)
         assert all(node.running for node in (first, second))
         for node in (first, second):
             cluster.kill(node)

@@ -26,7 +26,13 @@ RESTORED = "-restored"  # ends a generation that `server -restore` began
 _OTHER_RESTORE = (
     "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config)"
 )
-_REJOIN = "stop {0}, move the files out of its data_dir and keep them, and start it with -rejoin"
+# Only the operator knows whose data counts: a restore begins the numbers anew, and servers with old disks elect a leader, too.
+_CHOOSE_DATA = (
+    "they differ in a `caserver recover import` or a restore. If the latest one was intended, keep the server that got it, even "
+    "if only the other has a leader; if it was a mistake and has served nothing, keep the other. Stop only the server that you "
+    "do not keep, and move the files out of its data_dir to a safe place. Then start it with -rejoin if the kept server has a "
+    "leader; otherwise give it the same exports, or the same -restore file and ca_config, as the kept server"
+)
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
 _Text = Annotated[str, msgspec.Meta(min_length=1, max_length=512)]
@@ -176,9 +182,10 @@ class Membership:
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
                 f"correct the `peer` addresses, and give each cluster its own cluster_secret{just_restored if restored else ''}"
             )
-        if hello.generation and self._generation and hello.generation != self._generation:
-            remedy = _join_generations((hello.generation, hello.node), (self._generation, hello.to), restored=restored)
-            return f"it has generation {hello.generation}, this server has generation {self._generation}: {remedy}"
+        if _differ(hello.generation, self._generation):
+            return (
+                f"it has generation {hello.generation}, this server has generation {self._generation}: {_CHOOSE_DATA}"
+            )
         one_adopts = hello.first_servers and (hello.generation is None) != (self._generation is None)
         if hello.names != self.digest and (not one_adopts or hello.empty or self._is_empty()):
             return (
@@ -236,22 +243,6 @@ class Membership:
             if self._learned is not None:
                 self._learned(hello.generation, names)
             self._generation, self._names = hello.generation, names
-
-
-def _join_generations(*servers: tuple[str, str], restored: bool) -> str:
-    """Return the remedy for two servers, each with its generation and name.
-
-    Only the operator knows whether a recovery was intended. A leader is no evidence: servers with old disks elect one, too.
-    """
-    missed = f"{_OTHER_RESTORE + ', or ' if restored else ''}missed a `caserver recover import` (run it there with the same exports)"
-    (low, earlier), (high, later) = sorted((generation_number(each), name) for each, name in servers)
-    if low == high:
-        return f"one of them {missed}"
-    return (
-        f"{later} has a later recovery or restore than {earlier}. Only if that was a mistake, and {later} has had no leader "
-        f"since: keep {earlier} running, {_REJOIN.format(later)}. If it was intended, keep the data of {later}: {earlier} "
-        f"{missed}; if {later} already has a leader, {_REJOIN.format(earlier)}"
-    )
 
 
 def _protocol(cluster_level: int) -> int:
