@@ -483,9 +483,7 @@ def check_acceptance(
     ``own`` are the checks of that certificate, and ``cause`` is a finding at the server that explains a refusal.
     """
     if error is None:
-        return Check(
-            "peer", f"{address} accepts your certificate in the handshake; its rules for requests are not checked"
-        )
+        return Check("peer", f"{address} accepts your certificate")
     problem = f"{address} rejects your certificate ({getattr(error, 'reason', None) or error})"
     if fault := present_failure(own, now):
         return fault_of_own_leaf(problem, fault, now)

@@ -162,6 +162,15 @@ def test_an_address_that_is_not_host_and_port(cluster, capsys, address):
     assert "use -tls=host:port" in capsys.readouterr().err
 
 
+def test_an_accepted_handshake_says_nothing_about_requests(cluster, leaf, root, tmp_path, capsys):
+    (file := tmp_path / "web.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
+    with serving(reading, presenting(leaf, root)) as url:
+        flags = f"-tls={url.removeprefix('https://')}", f"-cert={file}", f"-key={file}"
+        assert main(["doctor", f"-http-addr={cluster.leader().url}", *flags], {}) == 0
+
+    assert "accepts your certificate OK requests not checked" in " ".join(capsys.readouterr().out.split())
+
+
 def test_a_service_that_asks_for_no_certificate_has_accepted_none(cluster, leaf, root, tmp_path, capsys):
     (file := tmp_path / "web.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     context = presenting(leaf, root)

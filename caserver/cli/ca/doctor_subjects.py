@@ -153,9 +153,16 @@ def _check_service(parsed: Parsed, key: Secret | None, api: API, checkup: Checku
     except OSError as exc:
         found = [check_connection(exc, address)]
     found += _check_further_answers(probe, (_server_name(parsed), own, key), bundle, now)
-    doubted = {each.name for each in found}
-    checks += [*(each for each in acceptance if each.name not in doubted), *found]
+    checks += [*_by_handshake(acceptance, found), *found]
     return with_planned_reloads(api, checks, chain, bundle.trust_domain, now)
+
+
+def _by_handshake(acceptance: list[Check], found: list[Check]) -> list[Check]:
+    """Return the result of the handshake with its limit, unless requests have shown more."""
+    if not acceptance or any(each.name == acceptance[0].name for each in found):
+        return []
+    limit = Check("requests", "not checked: after the handshake, rules of the service may still refuse you")
+    return acceptance if acceptance[0].remedy else [*acceptance, limit]
 
 
 def _check_further_answers(
