@@ -104,11 +104,12 @@ class NotConnected(ConnectionFailed):
 
 
 def with_lost_token(error: UnexpectedResponse, sent: Secret | None) -> UnexpectedResponse:
-    """Add the remedy for a server that has seen no token, although the request had one."""
-    if error.code is ErrorCode.TOKEN_REQUIRED and sent is not None and sent.reveal() not in {"", "anonymous"}:
+    """Add the remedy, and the value ``token``, for a server that has seen no token, although the request had one."""
+    if error.code is ErrorCode.TOKEN_REQUIRED and sent is not None and sent.reveal().strip() not in {"", "anonymous"}:
         error.remedy = (
             "let the proxy in front of the server pass the header X-Consul-Token, or use the address of a server"
         )
+        error.values = {**error.values, "token": "sent"}
     return error
 
 

@@ -110,7 +110,7 @@ def _refusal(error: UnexpectedResponse, action: Attempt | None) -> str:
         return "the server reaches no leader"  # there may be one, behind a blocked port
     if error.code is ErrorCode.UNKNOWN_TOKEN and action and action.may_be_unknown:
         return "it does not exist, or the servers do not know your own token"
-    if error.code is ErrorCode.TOKEN_REQUIRED and error.remedy:  # the client has sent one
+    if error.code is ErrorCode.TOKEN_REQUIRED and error.values.get("token") == "sent":
         return "your token has not reached the server"
     if template := _REFUSALS.get(error.code):
         name = error.values.get("name")

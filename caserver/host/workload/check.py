@@ -505,10 +505,10 @@ def _how_to_load(workload: Workload) -> str:
     if workload.directory is None:
         return "read the log of the program, or restart it"
     files = f"the files in {workload.directory}, not a copy or a version below it"
-    if workload.self_reload and not workload.command:
-        return f"self_reload is set, but the program has not reloaded; unless it can, set exec to its reload command instead; it must read {files}"
     if workload.command or workload.roots_command:
         return f"check that the program reads {files}; then read its log, or restart it"
+    if workload.self_reload:
+        return f"self_reload is set; if the program cannot reload by itself, set exec to its reload command instead; it must read {files}"
     return f"nothing reloads the program, so set exec to its reload command; it must read {files}"
 
 

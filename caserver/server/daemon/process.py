@@ -35,7 +35,7 @@ _REMEDIES = {
     },
     errno.EIO: _DISK_FAILED,
     errno.EROFS: _DISK_FAILED,
-    errno.EACCES: "let the user of the agent own that file or directory, and all other files of the server, as with chown -R (0700, files 0600)",
+    errno.EACCES: "let the user of the agent own that file or directory (0700, files 0600); for a file in data_dir, run chown -R on data_dir",
 }
 
 _log = structlog.get_logger("caserver.agent")

@@ -10,7 +10,9 @@ from tests.testkit.doubles.scripted import scripted_server
 from tests.testkit.operator.terminal import typed
 
 
-@pytest.mark.parametrize(("token", "words"), [("secret", "X-Consul-Token"), ("", "no token was sent")])
+@pytest.mark.parametrize(
+    ("token", "words"), [("secret", "X-Consul-Token"), ("", "no token was sent"), (" ", "no token was sent")]
+)
 def test_a_token_that_was_sent_but_has_not_arrived_is_not_called_missing(token, words):
     with scripted_server() as server:
         server.answers("Permission denied: anonymous token lacks permission 'acl:read'", 403)
@@ -18,7 +20,7 @@ def test_a_token_that_was_sent_but_has_not_arrived_is_not_called_missing(token, 
 
         text = typed(["tokens"], {"CASERVER_HTTP_ADDR": server.address, "CASERVER_HTTP_TOKEN": token}).text
 
-    assert (words in text, "admin.env" in text) == (True, not token), text
+    assert (words in text, "admin.env" in text) == (True, not token.strip()), text
 
 
 @pytest.mark.parametrize("permission", ["acl:write", "acl:read"])
