@@ -145,8 +145,11 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 def _check_unserved(found: Holders) -> list[Check]:
     if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
         return []
-    text = f"no agent has given the present roots to {titles(behind)}"
-    remedy = "if such a program still runs, stop it; this warning ends when its leaf expires"
+    text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots"
+    remedy = (
+        "unless another agent now writes the files of such a program, let an agent serve it again, or stop the program; "
+        "this warning ends when the former leaf expires"
+    )
     return [finding("HolderBehind", "holders", text, outside(remedy))]
 
 
