@@ -140,7 +140,11 @@ CODES = READY_CODES | {
         "itself reports the failure at once, unless its leader has changed.",
         outside("let {server} reach the forward port of the leader, also through firewalls")
         .otherwise(_SAME_PORT)
-        .otherwise(outside("check that the leader is not overloaded")),
+        .otherwise(
+            outside(
+                "read the log of the leader; unless it is only overloaded, restart it, so that another server leads"
+            )
+        ),
         grace=GRACE,
         names_server=True,
     ),

@@ -341,6 +341,7 @@ async def test_every_server_names_a_follower_that_cannot_ask_its_leader(site, ou
     first = (await site.while_time_passes(site.checks()))["Findings"][0]
     await site.world.clock.advance(3 * GRACE)  # nobody looks meanwhile
 
+    assert "restart it, so that another server leads" in first["Remedy"]  # Raft alone keeps a leader that hangs
     assert (first["Severity"], first["Result"]) == (
         "pending",
         "LeaderUnreachable: n3 gets no answer from the leader n1",
