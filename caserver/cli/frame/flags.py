@@ -50,7 +50,7 @@ _VERBS = frozenset(
     ]
 )
 _FOR_SEVERAL: Mapping[Kind | None, str] = {
-    Kind.SERVICE: "a workload agent takes several services from -config-file; run any other command once for each service",
+    Kind.SERVICE: "a workload agent takes several from -config-file; run any other command once for each service",
     Kind.COMMAND: "for several commands, write sh -c 'FIRST && SECOND'",
 }
 

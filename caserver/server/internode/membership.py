@@ -31,7 +31,7 @@ _CHOOSE_DATA = (
     "they differ in a `caserver recover import` or a restore. If the latest one was intended, keep the server that got it, even "
     "if only the other has a leader; if it was a mistake and has served nothing, keep the other. Stop only the server that you "
     "do not keep, and move the files out of its data_dir to a safe place. Then start it with -rejoin if the kept server has a "
-    "leader; otherwise give it the same exports, or the same -restore file and ca_config, as the kept server"
+    "leader; otherwise import the same exports, or give -restore the same file and ca_config, as on the kept server"
 )
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
