@@ -305,22 +305,18 @@ def _check_name(leaf: x509.Certificate, bundle: TrustBundle, now: datetime) -> C
 def check_server_name(leaf: x509.Certificate, server_name: str) -> list[Check]:
     """Warn if clients that verify this name reject the leaf."""
     name, names = server_name.lower().removesuffix("."), host_names(leaf)
-    if is_address := _is_address(name):
-        name = str(ip_address(name))
+    is_address = False
+    with suppress(ValueError):
+        name, is_address = str(ip_address(name)), True
     if not name or name in names:
         return []
     remedy = "if clients use another name, give it in -server-name; otherwise see: caserver help names"
     if is_address:
-        own = next((each for each in names if not _is_address(each) and "*" not in each), "")
+        dns_names, _ = by_kind(names)
+        own = next((each for each in dns_names if "*" not in each), "")
         verify = f"the DNS name {own}" if own else "a DNS name, which the service must get first"
         remedy = f"let clients verify {verify}; nginx matches no IP address, and takes the name in proxy_ssl_name. For clients that must verify the address, see: caserver help names"
     return [Check("server name", f"clients that verify {name} reject the leaf", remedy, is_warning=True)]
-
-
-def _is_address(name: str) -> bool:
-    with suppress(ValueError):
-        return bool(ip_address(name))
-    return False
 
 
 def _new_leaf(service: str, to: str = "") -> Remedy:

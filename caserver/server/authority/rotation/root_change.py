@@ -29,6 +29,7 @@ from caserver.pki.chain import (
 from caserver.pki.keys import key_info
 from caserver.pki.post_quantum.parameters import name_of, type_and_bits
 from caserver.pki.sizes import KeyType, ca_bytes, der_bytes, leaf_bytes, within_limits
+from caserver.pki.strength import key_type_of
 from caserver.server.authority.rotation.bridge import Bridge, CrossSign, SameRoot
 from caserver.server.ca_settings.configuration import CAConfiguration
 from caserver.server.holders.pods import PodWait
@@ -162,7 +163,7 @@ def with_effective(state: CAState, wanted: CAConfiguration) -> CAState:
 def root_key_type(wanted: CAConfiguration, new: Lineage, public_key: bytes) -> KeyType:
     """Return the key type of the new root, which may not exist yet; ``public_key`` is that of an operator, if any."""
     if new.root:
-        return describe(new.root).key_type, describe(new.root).key_bits
+        return key_type_of(new.root)
     return key_info(load_der_public_key(public_key)) if public_key else _key_type(wanted)
 
 
