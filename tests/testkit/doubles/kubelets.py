@@ -97,11 +97,11 @@ class Kubelets:
             self._ask(pod)
 
     def tick(self) -> None:
-        self._server.clean_up()
         now = self._server.wall()
+        for pod in (each for each in self.pods.values() if each.chain_at <= now):
+            pod.chain, pod.chain_at = pod.issued, inf
+        self._server.clean_up()  # it may crash a kubelet; after skipped hours, the writes above were due long before
         for pod in self.pods.values():
-            if pod.chain_at <= now:
-                pod.chain, pod.chain_at = pod.issued, inf
             if pod.roots_at <= now:
                 pod.roots, pod.roots_at = self.roots or pod.roots, inf
             if pod.ask_at <= now:
