@@ -216,7 +216,9 @@ CODES = READY_CODES | {
         alert="HolderAtRisk",
     ),
     "HolderBehind": Code(
-        "A holder may lack the present roots.", run("holders", to="list them with their remedies"), WARNING
+        "A holder may lack the present roots, or its agent has dropped its service.",
+        run("holders", to="list them with their remedies"),
+        WARNING,
     ),
     "HoldersUnknown": Code(
         "The servers do not know every holder of an old leaf, or whether a holder still runs.",

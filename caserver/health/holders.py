@@ -143,14 +143,16 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 
 
 def _check_unserved(found: Holders) -> list[Check]:
-    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
+    """Warn of programs that may run without an agent. Removing the service from its host ends that, unless it is behind."""
+    if not (holders := [holder for holder in unserved(found) if holder["IsBehind"] or holder.get("LacksAgent")]):
         return []
-    text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots"
-    remedy = (
-        "unless another agent now writes the files of such a program, let an agent serve it again, or stop the program; "
-        "this warning ends when the former leaf expires"
-    )
-    return [finding("HolderBehind", "holders", text, outside(remedy))]
+    first, names = holders[0], titles(holders)
+    text = f"no agent renews the leaf of {names} any more"
+    text += ", and the present roots are missing there" if all(holder["IsBehind"] for holder in holders) else ""
+    remedy = received(f"for {_title(first)}, " * (len(holders) > 1) + first["Remedy"], first.get("Commands", ()))
+    if not first.get("LacksAgent"):
+        remedy = remedy.otherwise(outside("this warning ends when its leaf expires"))
+    return [finding("HolderBehind", "holders", text, remedy)]
 
 
 def _check_unsure(found: Holders) -> list[Check]:

@@ -111,4 +111,5 @@ class Straggler(TypedDict):
     IsChecked: bool
     IsFetchedOnce: bool
     LacksReload: bool
+    LacksAgent: bool
     KeepsWorking: bool

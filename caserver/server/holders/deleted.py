@@ -6,7 +6,7 @@ from functools import cached_property
 
 from caserver.server.holders.identity import Holder, Kind, read_holder
 from caserver.server.state.machine.removals import barred_in, bars_of, removals_of
-from caserver.server.state.stored.login import SUBJECT_CLAIM, parts_of
+from caserver.server.state.stored.login import SUBJECT_CLAIM, Host, parts_of
 from caserver.server.state.stored.model import CAState
 
 
@@ -52,4 +52,9 @@ def lacks_service(state: CAState, service: str, holder: Holder) -> bool:
     if not (holder.host_id and mode and mode.enabled) or mode.default_allow:
         return False
     host = state.acl.host(holder.host_id)
-    return host is not None and {service, service.removesuffix("-sidecar-proxy")}.isdisjoint(host.services)
+    return host is not None and not has_service(host, service)
+
+
+def has_service(host: Host, service: str) -> bool:
+    """Return whether a host has a service, or the service of this sidecar proxy."""
+    return not {service, service.removesuffix("-sidecar-proxy")}.isdisjoint(host.services)

@@ -11,6 +11,7 @@ from caserver.common.text.quoting import first_few
 from caserver.pki.effect_report import Obstacle
 from caserver.pki.granted_names import is_address
 from caserver.remedies import Remedy, outside, run, wait
+from caserver.server.holders.deleted import has_service
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.identity import UNKNOWN, Kind, read_holder, short_id
 from caserver.server.holders.pods import RESTARTED
@@ -100,10 +101,31 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     problem, remedy = _words(finding)
     if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
         return _of_refused_service(finding, host, problem, remedy)
+    if lacks_agent(finding, host):
+        return problem, _of_dropped_service(finding, host)
     if finding.reason == Reason.OTHER_TOKEN:
         same = dismissal.given("if that agent is the same and is listed as current")
         return problem, same.otherwise(remedy, "if it is another agent")
     return problem, _of_absence(finding, host, remedy, dismissal)
+
+
+def lacks_agent(finding: FullFinding, host: Host | None) -> bool:
+    """Return whether an agent has dropped a service, and no operator has taken that service from its host."""
+    if finding.reason != Reason.REMOVED or finding.is_secret:
+        return False
+    return host is None or has_service(host, finding.service)
+
+
+def _of_dropped_service(finding: FullFinding, host: Host | None) -> Remedy:
+    serve = outside("let an agent serve it again").given(
+        "if the program still runs and no other agent writes its files"
+    )
+    if host and finding.service in host.services and len(host.services) > 1:
+        others = (f"-service={service}" for service in host.services if service != finding.service)
+        return serve.otherwise(
+            run("hosts update", host.name or host.id, *others), "if the service has ended on that host"
+        )
+    return serve.otherwise(outside("this warning ends when its leaf expires"))
 
 
 def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:

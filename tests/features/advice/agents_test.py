@@ -232,3 +232,49 @@ async def test_a_forced_rotation_is_no_outage_if_all_programs_load_their_files(p
     (line,) = [line for line in (await place.type(["doctor"])).text.splitlines() if "reject new leaves" in line]
 
     assert (line.split()[0], "broken now" in line) == (("WARN", False) if reloads else ("FAIL", True))
+
+
+async def without_its_second_service(place):
+    """Let the agent of db-1 serve db and job, and then only db. Return the agent of job."""
+    db = await place.fleet.checked("db-1", "db")
+    await place.run("caserver hosts update db-1 -service=db -service=job")
+    db.configured = ("db", "job")
+    job = Agent(**vars(db) | {"service": "job"})
+    read(await job.renew())
+    await job.follow()
+    await place.wait(10)
+    db.configured = ("db",)
+    await db.report()
+    await place.wait(10)
+    return db, job
+
+
+@pytest.mark.parametrize("look", [STATUS, DOCTOR])
+@pytest.mark.parametrize("still_runs", [True, False])
+async def test_a_service_that_its_agent_has_dropped(place, look, still_runs):
+    db, job = await without_its_second_service(place)
+
+    def serve():
+        db.configured = job.configured = ("db", "job")
+        place.fleet.holders.append(job)
+        return job.report()
+
+    hand = Hand("let an agent serve it again", serve) if still_runs else wrong("let an agent serve it again")
+    condition = "the program still runs" if still_runs else "the service has ended"
+    assert "no agent renews the leaf of job on host db-1" in " ".join((await place.type(look.split()[1:])).text.split())
+
+    await Operator(place, hand, facts=[condition]).repair(look)
+
+    assert place.fleet.state.acl.host(db.id).services == (("db", "job") if still_runs else ("db",))
+
+
+@pytest.mark.parametrize("rotates", [False, True])
+async def test_a_service_that_a_later_agent_has_taken_over_causes_no_warning(place, rotates):
+    _, job = await without_its_second_service(place)
+    job.configured = ("job",)
+    await place.fleet.sibling(job, "1")
+    if rotates:
+        await place.run("caserver rotate -wait")
+    await place.wait(60)
+
+    assert "WARN" not in await place.run("caserver doctor")

@@ -18,7 +18,7 @@ from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Gr
 from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.remedies import words_of
+from caserver.server.holders.remedies import lacks_agent, words_of
 from caserver.server.holders.risks import Risk
 from caserver.server.node.survey import Survey
 from caserver.server.state.stored.acl import ACLState
@@ -83,6 +83,9 @@ class Straggler(Document, frozen=True):
     ] = False
     is_fetched_once: Annotated[bool, Meta(description="Whether it was fetched by hand, or with -once.")] = False
     lacks_reload: Annotated[bool, Meta(description="Whether nothing tells its program to load new files.")] = False
+    lacks_agent: Annotated[
+        bool, Meta(description="Whether its agent has dropped the service, although its host, if any, still has it.")
+    ] = False
     keeps_working: Annotated[bool, Meta(description="In Holders: it is behind, but no rotation waits for it.")] = False
 
     @classmethod
@@ -120,6 +123,7 @@ class Straggler(Document, frozen=True):
             is_checked=found.reason in _SEEN_BY_CHECK,
             is_fetched_once=found.is_fetched_once,
             lacks_reload=found.lacks_reload,
+            lacks_agent=lacks_agent(found, host),
         )
 
     @classmethod
