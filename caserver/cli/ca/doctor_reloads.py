@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from caserver.cli.calls import routes
 from caserver.cli.calls.api import API, CallFailed
+from caserver.common.holder_times import COMMAND_TIMEOUT
 from caserver.errors import InvalidConfig, InvalidCSR
 from caserver.health.holders import titles
 from caserver.pki.certificates import read_first, uri_sans
@@ -21,7 +22,6 @@ from caserver.remedies import Remedy, outside, received, run, wait
 if TYPE_CHECKING:
     from caserver.common.answers.holders import Straggler
 
-_RELOAD = 30  # seconds for which a workload agent lets a command run
 _UNDER_WAY = frozenset({"Moving", "Loading"})  # reasons of holders that follow by themselves, without naming a time
 _MAY_BE_PLANNED = outside("wait that long for its reload").given(
     "if its workload agent has exec_spread or exec_roots_spread"
@@ -75,4 +75,4 @@ def _advice(behind: Sequence[Straggler] | None, now: datetime) -> Callable[[Reme
 
 def _seconds_left(holder: Straggler, now: datetime) -> float:
     due_at = holder.get("DueAt")
-    return (datetime.fromisoformat(due_at) - now).total_seconds() + _RELOAD if due_at else 0
+    return (datetime.fromisoformat(due_at) - now).total_seconds() + COMMAND_TIMEOUT if due_at else 0

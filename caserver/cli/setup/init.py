@@ -35,6 +35,7 @@ from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_
 from caserver.common.environment import SystemEntropy
 from caserver.common.file_types import exists, is_dir
 from caserver.common.files import replacing
+from caserver.common.net.ip_addresses import is_ip
 from caserver.common.text.fields import Fault, FaultyConfig, Secret
 from caserver.common.text.quoting import printable
 from caserver.common.text.text_files import read_text
@@ -42,7 +43,7 @@ from caserver.errors import InvalidConfig
 from caserver.pki.dns_names import COMMON_NAME_MAX, common_name, domain_of, template_of
 from caserver.pki.spiffe import choice_problem, cluster_id_from
 from caserver.server.config.acl_settings import token_sha256
-from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_ip, is_loopback
+from caserver.server.config.addresses import ANY_IPV4, ANY_IPV6, is_host, is_loopback
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.seal_settings import MissingBlock
 from caserver.server.config.servers import Peer

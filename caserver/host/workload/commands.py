@@ -23,12 +23,11 @@ import structlog
 from caserver.common.awaiting import shielded, wait_at_most, within
 from caserver.common.backoff import Backoff
 from caserver.common.environment import Clock, SystemClock
-from caserver.common.holder_times import PAUSE
+from caserver.common.holder_times import COMMAND_TIMEOUT, PAUSE
 from caserver.common.programs import shown_command, start_problem
 
 Command = tuple[str, ...]
 
-TIMEOUT = 30.0  # seconds for one run
 RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
 
 _log = structlog.get_logger("caserver.workload")
@@ -217,7 +216,7 @@ class Commands:
                 each.at, each.has_failed = self._clock.monotonic() + pause, True
 
 
-async def execute(command: Command, limit: float = TIMEOUT) -> str:
+async def execute(command: Command, limit: float = COMMAND_TIMEOUT) -> str:
     """Run a program without a shell and without input; return why it failed, or an empty text.
 
     Its output goes to standard error. After the timeout, or if this call is cancelled, it is killed together with the programs

@@ -7,6 +7,7 @@ import re
 import socket
 
 from caserver.commands import System
+from caserver.common.net.ip_addresses import is_ip
 from caserver.common.net.unix_socket import SCHEME
 from caserver.common.systems import require
 from caserver.common.text.fields import Fields
@@ -48,21 +49,8 @@ def read_hosts(fields: Fields, key: str, *, for_list: str = "") -> tuple[str, ..
 
 def is_host(text: str) -> bool:
     """Return whether ``text`` is an IP address or a DNS name."""
-    try:
-        ipaddress.ip_address(text.partition("%")[0])
-    except ValueError:
-        # Digits and dots alone are a mistyped IP address, not a name.
-        return bool(_HOST.fullmatch(text)) and not re.fullmatch(r"[0-9.]+", text)
-    return True
-
-
-def is_ip(text: str) -> bool:
-    """Return whether ``text`` is an IP address."""
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return True
+    # Digits and dots alone are a mistyped IP address, not a name.
+    return is_ip(text.partition("%")[0]) or (bool(_HOST.fullmatch(text)) and not re.fullmatch(r"[0-9.]+", text))
 
 
 def has_ipv6() -> bool:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from caserver.server.config.addresses import is_ip, is_wildcard
+from caserver.common.net.ip_addresses import is_ip
+from caserver.server.config.addresses import is_wildcard
 from caserver.server.config.agent_config import AgentConfig
 from caserver.server.config.known_keys import SHARED_KEYS
 from caserver.server.state.machine.rows import require_rows

@@ -175,7 +175,7 @@ def _of_lost_permission(finding: FullFinding) -> tuple[str, Remedy]:
     grant = grant.given("if the token should have this service").otherwise(outside("correct the policy that denies it"))
     sender = "signer" if finding.is_secret else "agent"
     ending = outside(f"remove it from its {sender}, or stop that {sender} if it has no other")
-    return "its token no longer has service:write for this service, so it gets no new leaf", grant.otherwise(
+    return "its token lacks service:write for this service, so it gets no new leaf", grant.otherwise(
         ending, "if the service has ended"
     )
 

@@ -12,6 +12,7 @@ from functools import lru_cache
 
 from msgspec import Struct
 
+from caserver.common.net.ip_addresses import is_ip
 from caserver.errors import Misdirected, PermissionDenied
 from caserver.remedies import Remedy, hang_up, outside
 
@@ -43,7 +44,7 @@ class Hosts:
         # nginx sends the name of its upstream block. No public site has a name without a dot, and DNS rebinding needs
         # plain HTTP to another name than localhost, where browsers send no Sec-Fetch-Site.
         is_upstream = name and "." not in name and "sec-fetch-site" in marks
-        if not (is_upstream or _is_address(name) or _among(name, self._known)):
+        if not (is_upstream or is_ip(name) or _among(name, self._known)):
             raise Misdirected(
                 f'"{host[:253]}" is not a known name of this server; use its address, '
                 "or add the name to http_config { allowed_hosts = [...] }; a proxy must pass on the browser's Host header"
@@ -153,11 +154,3 @@ def _name_of(host: str) -> str:
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return _canonical(host.partition(":")[0])
-
-
-def _is_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True

@@ -6,6 +6,7 @@ import re
 from collections.abc import Collection, Iterator
 from urllib.parse import urlsplit
 
+from caserver.common.net.ip_addresses import is_ip
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import NO_NOTE, Note
 from caserver.errors import InvalidRequest
@@ -13,7 +14,6 @@ from caserver.health.issuer import lost_url
 from caserver.pki.cloud_limits import AWS, ENTRA, GOOGLE_SUBJECT_MAX, google
 from caserver.pki.spiffe import ServiceID
 from caserver.remedies import outside, run
-from caserver.server.config.addresses import is_ip
 from caserver.server.state.machine.ledger import leaves
 from caserver.server.state.stored.jwt_issuer import JWTSettings
 from caserver.server.state.stored.model import CAState

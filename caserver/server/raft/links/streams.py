@@ -17,7 +17,6 @@ peer that does not read what is sent to it is disconnected, so memory stays boun
 from __future__ import annotations
 
 import asyncio
-import ipaddress
 import itertools
 import socket
 import ssl
@@ -34,6 +33,7 @@ from msgspec.structs import replace
 from caserver.common.backoff import Backoff
 from caserver.common.net.acceptor import Acceptor
 from caserver.common.net.dead_links import end_when_dead
+from caserver.common.net.ip_addresses import is_ip
 from caserver.common.net.throttle import Throttle
 from caserver.health.links import LinkKind
 from caserver.server.internode.addresses import AddressBook, ServerAddress
@@ -293,7 +293,7 @@ class Streams:
     def _detour(self, peer: str, failed: ServerAddress) -> ServerAddress | None:
         """Return the address from which a listed peer is connected, if the name that it gives itself has failed."""
         link = self._inbound.get(peer)
-        if link is None or not self.is_listed(peer) or _is_ip(failed.host):
+        if link is None or not self.is_listed(peer) or is_ip(failed.host):
             return None
         source = link.transport.get_extra_info("peername")
         if source is None or (link.hello.address or failed)[:2] != failed[:2]:  # then its own address is tried next
@@ -538,14 +538,6 @@ def _tune(transport: asyncio.Transport) -> None:
     connection: socket.socket = transport.get_extra_info("socket")
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     end_when_dead(connection, _DEAD_AFTER)
-
-
-def _is_ip(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _is_distrust(exc: BaseException) -> bool:
