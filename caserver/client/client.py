@@ -454,8 +454,7 @@ class Client:
             dialed = f"{'tcp' if self._socket is None else 'unix'} {self._authority}"
             cause = cause_of(exc, route, dialed, self._port_hint, in_handshake=connection.has_begun_tls)
             message = f"{self._shown(method, target)}: {cause.prefix}{cause.reason}"
-            facts = self._values(cause.reason) | ({"proxy": cause.proxy} if cause.proxy else {})
-            facts |= {"stage": "handshake"} if connection.has_begun_tls and not route.is_tunnel else {}
+            facts = self._values(cause.reason) | cause.values
             raise NotConnected(message, cause.remedy, code=cause.code, values=facts) from exc
         self._through = route.through if route.is_tunnel else ""
         if self._interrupted:

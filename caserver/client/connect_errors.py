@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 import ssl
 import time
@@ -21,6 +22,19 @@ _CLOSED = (
     "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
     "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
 )
+_PERMIT = "let your user open the socket, or let the firewall of this machine pass the connection"
+_LOCAL: dict[int | None, str] = {  # these errors say nothing about the server
+    errno.EADDRNOTAVAIL: (
+        "stop the program that uses up the local ports of this machine (`ss -tanp` shows it); if ports are free, this "
+        "machine lacks an address of that IP version"
+    ),
+    errno.EAFNOSUPPORT: "use an address of the other IP version",
+    errno.ENETUNREACH: "check the address, and the network and the routes of this machine",
+    errno.EMFILE: "raise the limit for open files (`ulimit -n`, or LimitNOFILE)",
+    errno.ENFILE: "raise this machine's limit for open files (fs.file-max)",
+    errno.EACCES: _PERMIT,
+    errno.EPERM: _PERMIT,
+}
 
 
 class Cause(NamedTuple):
@@ -31,6 +45,12 @@ class Cause(NamedTuple):
     reason: str
     remedy: str
     proxy: str = ""  # see ``NotConnected``
+    stage: str = ""  # the same
+
+    @property
+    def values(self) -> dict[str, str]:
+        """The values for ``NotConnected``."""
+        return {name: value for name, value in (("proxy", self.proxy), ("stage", self.stage)) if value}
 
 
 def explained(exc: OSError, route: Route, dialed: str, hint: str) -> tuple[str, str]:
@@ -49,17 +69,21 @@ def cause_of(exc: OSError, route: Route, dialed: str, hint: str, *, in_handshake
     if isinstance(exc, ssl.SSLError):
         return _tls_cause(exc)
     code, prefix, reason = dial_failure(exc)
-    remedy, proxy = _dial_remedy(exc), ""
+    remedy, proxy, stage = _dial_remedy(exc), "", ""
     if route.note:
         hint += f"; {route.note}"
     if in_handshake and isinstance(exc, ConnectionResetError):  # it has closed the connection with our bytes unread
         code, remedy = ConnectionCode.HANDSHAKE_FAILED, _CLOSED  # a proxy is not used while the direct dial works
     elif in_handshake and isinstance(exc, TimeoutError):
         hint, remedy = f"; the port is open, but the TLS handshake has got no answer{hint}", _STALLED
-    elif not (route.note or route.is_local):
-        remedy += "; if this host needs a proxy, set HTTPS_PROXY"
-        proxy = "unset"
-    return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy, proxy)
+        stage = "handshake"
+    else:
+        if code is ConnectionCode.UNREACHABLE and exc.errno in _LOCAL:
+            remedy, stage = _LOCAL[exc.errno], "local"
+        if not (route.note or route.is_local):
+            remedy += "; if this host needs a proxy, set HTTPS_PROXY"
+            proxy = "unset"
+    return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy, proxy, stage)
 
 
 def _tunnel_cause(exc: OSError, route: Route, dialed: str) -> Cause:

@@ -99,7 +99,7 @@ class NotConnected(ConnectionFailed):
     """There was no connection, so the request was not sent.
 
     The value ``proxy`` is "failed" if a proxy was tried, too, and "unset" if the server is remote and no proxy is set. The value
-    ``stage`` is "handshake" if the port of the server was open.
+    ``stage`` is "handshake" if the port was open but silent, and "local" if this machine could not even try.
     """
 
 

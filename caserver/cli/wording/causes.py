@@ -124,6 +124,8 @@ def _unanswered(error: ConnectionFailed, action: Attempt | None) -> Wording:
     address = error.values["address"]
     place = f"the socket {error.values['socket']}" if "socket" in error.values else address
     template = _CONNECTIONS.get(error.code, "{address}: {reason}")
+    if error.values.get("stage") == "local":
+        template = "this machine cannot connect to {place}: {reason}"
     cause = template.format(address=address, place=place, reason=without_errno(error.values["reason"]))
     if error.code not in _NO_SERVER or (action and not action.is_dispensable):
         return Wording(after(action, cause), remedy=_remedy(error))
@@ -134,9 +136,8 @@ def _unanswered(error: ConnectionFailed, action: Attempt | None) -> Wording:
 
 def _remedy(error: ConnectionFailed) -> str:
     proxy = error.values.get("proxy")
-    if error.code not in _NO_SERVER or error.code is ConnectionCode.UNKNOWN_HOST or proxy == "failed":
-        return error.remedy
-    if error.values.get("stage") == "handshake" and error.code is ConnectionCode.CONNECT_TIMEOUT:
+    knows_more = error.code is ConnectionCode.UNKNOWN_HOST or proxy == "failed" or "stage" in error.values
+    if knows_more or error.code not in _NO_SERVER:
         return error.remedy
     if proxy == "unset":
         return f"{_CHECK_THE_SERVER}; if this host needs a proxy, set HTTPS_PROXY"

@@ -10,6 +10,7 @@ from caserver.pki.csr import sign_csr
 from caserver.pki.spiffe import ServiceID
 from tests.testkit.api.revoking import new_key
 from tests.testkit.operator.obeying import Operator
+from tests.testkit.operator.terminal import typed
 
 SIGN, DOCTOR = "caserver sign shop.csr", "caserver doctor -csr=shop.csr"
 
@@ -48,3 +49,11 @@ async def test_no_command_has_names_that_cannot_be_granted_or_are_too_many(place
         assert code
         assert "only one URI is allowed" in text
         assert "services set" not in text
+
+
+def test_a_fault_of_the_own_machine_is_not_blamed_on_the_server():
+    """The kernel itself refuses TCP to the broadcast address of loopback."""
+    text = typed(["status", "-http-addr=127.255.255.255:8500"], {}).text
+
+    assert "This machine cannot connect to http://127.255.255.255:8500: network is unreachable" in text
+    assert ("routes of this machine" in text, "that the server runs" in text) == (True, False)
