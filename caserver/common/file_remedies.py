@@ -12,7 +12,7 @@ _PERMIT = "give the user of the server permission to write to {path}, or to crea
 _UNBLOCK = "move away the file that blocks the path {path}"
 _REPAIR = "repair the disk of {path}"
 _REMEDIES: dict[int | None, str] = {
-    errno.ENOSPC: "make room on the disk of {path}",
+    errno.ENOSPC: "make room on the disk of {path}, which lacks space or inodes",
     errno.EDQUOT: "raise the quota on the disk of {path}",
     errno.EACCES: _PERMIT,
     errno.EPERM: _PERMIT,

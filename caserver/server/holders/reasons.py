@@ -51,7 +51,9 @@ AWAIT = run("holders -wait", to="wait until it has moved")  # that command knows
 WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.WRITE_FAILED: (
         "its agent cannot write the files",
-        outside(f"check the free space and the permissions, and that no other service has the directory; {_LOG}"),
+        outside(
+            f"check the free space, the free inodes and the permissions, and that no other service has the directory; {_LOG}"
+        ),
     ),
     Obstacle.COMMAND_FAILED: (
         "its command exec or exec_roots fails",
