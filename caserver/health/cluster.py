@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from math import inf
@@ -16,7 +17,7 @@ from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
 from caserver.health.facts import Condition, LoginRisk, ManagementToken
 from caserver.health.fault_checks import DATA_LOST
-from caserver.health.links import LinkFault, repair_links
+from caserver.health.links import LinkFault, listed, repair_links
 from caserver.health.ready_codes import READY_CODES
 from caserver.pki.checks import Check, Severity, check_service_names
 from caserver.remedies import Remedy, outside, run, runbook
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from caserver.common.answers.upgrade import UpgradeStatus
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
+_UNSTABLE = "LinkUnstable"
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
 _WITH_COMMAND = {
@@ -45,9 +47,9 @@ REMEDIES = {name: str(usual_remedy(name)) for name in READY_CODES}
 
 
 def tolerance(health: Health, checks: Iterable[Check], *, may_fail: str = "may fail") -> str:
-    """Say how many servers may fail. A server that has lost its data still votes, but can end at any time."""
+    """Say how many servers may fail. A server with lost data or an unstable link still votes, but can fail at any time."""
     voting = {each["Name"] for each in health["Servers"] if each["Healthy"] and each["Voter"]}
-    lost = len({check.subject for check in checks if check.code == DATA_LOST} & voting)
+    lost = len({check.subject for check in checks if check.code in {DATA_LOST, _UNSTABLE}} & voting)
     if (spare := health["FailureTolerance"] - lost) > 0:
         return f"{spare} {may_fail}"
     if spare < 0:
@@ -71,6 +73,7 @@ def check_servers(
     margin = tolerance(health, reported, may_fail="more may fail")
     if leader is None:
         margin = "without a leader, this server signs nothing"
+    unstable = {check.subject for check in reported if check.code == _UNSTABLE}
     found = []
     for server in health["Servers"]:
         if fault := _fault_of(server, has_leader=leader is not None):
@@ -82,9 +85,26 @@ def check_servers(
             if link:
                 text = link.text
                 remedy = for_leader or repair_links([link], has_majority=leader is not None)
+            elif name in unstable and not for_leader:
+                remedy = usual_remedy(_UNSTABLE, name).given("if it runs").otherwise(remedy, "if it does not")
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     led = f", leader {leader}; {margin}" if leader else ""  # NoLeader is a finding of its own
     return found or [Check("servers", f"{len(health['Servers'])} connected{led}")]
+
+
+def check_links(conditions: Sequence[Condition]) -> list[Check]:
+    """Warn of servers whose links keep breaking. Both ends see a break, so name the server that most such links share."""
+    links = {frozenset((each.server, peer)) for each in conditions for peer in each.unstable}
+    leaders, found = {each.server for each in conditions if each.is_leader}, []
+    while links:
+        counts = Counter(name for link in links for name in link)
+        name = min(counts, key=lambda each: (-counts[each], each in leaders, each))
+        peers = sorted(peer for link in links if name in link for peer in link - {name})
+        links = {link for link in links if name not in link}
+        text = f"{name} keeps losing its connection to {listed(peers)}, so the cluster cannot count on it"
+        suspects = name if len(peers) > 1 else f"{name} and {peers[0]}"
+        found.append(finding(_UNSTABLE, "servers", text, usual_remedy(_UNSTABLE, suspects), subject=name))
+    return found
 
 
 def _fault_of(server: ServerHealth, *, has_leader: bool) -> tuple[str, str] | None:

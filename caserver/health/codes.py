@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 from math import inf
 
+from caserver.health.links import BREAKS, BREAKS_WITHIN
 from caserver.health.quorum import SAVE_STATE
 from caserver.health.ready_codes import (
     GRACE,
@@ -161,6 +162,14 @@ CODES = READY_CODES | {
         outside("check the disk, the load and the network of {server}").otherwise(SERVER_DOWN),
         grace=GRACE,
         alert="ServerBehind",
+    ),
+    "LinkUnstable": Code(
+        f"The connection between two running servers has broken {BREAKS} times within {BREAKS_WITHIN} s, as with lost packets. "
+        "The failure tolerance of `status` and `doctor` does not count on that server.",
+        outside("check {server} for lost packets, and for an overload that lets it pause").then(
+            wait(BREAKS_WITHIN, until="its connections have proven stable")
+        ),
+        WARNING,
     ),
     "ServerDuplicated": Code(
         "Two processes run under one `node_name`, as after a machine was cloned. They can vote twice, so changes may get lost.",

@@ -65,6 +65,7 @@ class Condition(NamedTuple):
     former_datacenter: str = ""  # while leaves from before a change of its datacenter can be valid
     link_faults: tuple[LinkFault, ...] = ()  # release 0.5.0 tells none
     hosts_of_servers: tuple[tuple[str, str], ...] = ()  # name and host, as it tells them to hosts; the same
+    unstable: tuple[str, ...] = ()  # peers whose links keep breaking; the same
 
 
 class ManagementToken(NamedTuple):

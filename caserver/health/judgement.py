@@ -75,7 +75,7 @@ class Judgement(NamedTuple):
 
 def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
     """Apply all rules. The key exchange is never a fault, and costs a request to each server."""
-    reported = check_reported(facts)
+    reported = [*cluster.check_links(facts.conditions), *check_reported(facts)]
     checks = [
         *check_chains(facts),
         *_check_servers(facts, reported),

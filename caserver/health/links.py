@@ -8,6 +8,9 @@ from typing import NamedTuple
 
 from caserver.remedies import Remedy, outside
 
+# A link is unstable after this many breaks within these seconds. A restart of the peer begins the count anew.
+BREAKS, BREAKS_WITHIN = 3, 120
+
 
 class LinkKind(StrEnum):
     """What the connections to a peer have shown. Servers send these values to each other."""

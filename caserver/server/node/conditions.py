@@ -91,6 +91,7 @@ class Conditions:
             former_datacenter=self._former_datacenter(),
             link_faults=tuple(self._log.leadership.link_faults.values()),
             hosts_of_servers=self._hosts_of_servers(),
+            unstable=self._log.leadership.unstable,
         )
 
     def _hosts_of_servers(self) -> tuple[tuple[str, str], ...]:

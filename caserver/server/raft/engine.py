@@ -469,6 +469,7 @@ class Engine:
             learners=frozenset(peer for peer, view in listed.items() if view.linked and view.stage is Stage.LEARNER),
             twins=dict(members.addresses.twins),
             link_faults={peer: fault for peer in listed if (fault := members.link_fault(peer))},
+            unstable=tuple(filter(members.is_unstable, listed)),
             addresses={name: address for name, address in addresses.items() if address is not None},
             list_index=members.configuration.index,
             silences={peer: now - max(view.heard_at, view.linked_at) for peer, view in listed.items()},

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock
 from caserver.errors import Corrupt
-from caserver.health.links import LinkFault, LinkKind
+from caserver.health.links import BREAKS, BREAKS_WITHIN, LinkFault, LinkKind
 from caserver.server.internode.addresses import AddressBook, ServerAddress
 from caserver.server.raft.compaction import Compaction
 from caserver.server.raft.entries import FIRST_INDEX, Configuration, Promotion, control, control_in
@@ -235,6 +235,12 @@ class Members:
             self._send_list(peer)
         else:  # only now: the first report of a peer may arrive before the link to it is up
             view.clock_ahead = view.keys = view.committed = None
+            view.broken_at = (*view.broken_at, self._clock.monotonic())[-BREAKS:]
+
+    def is_unstable(self, peer: str) -> bool:
+        """Whether the link to a peer keeps breaking, as with lost packets. At most moments, such a link seems healthy."""
+        ends = self.peers[peer].broken_at
+        return len(ends) == BREAKS and self._clock.monotonic() - ends[0] < BREAKS_WITHIN
 
     def _trouble_of(self, peer: str) -> tuple[str, bool]:
         """Return the key for the age of a fault. All failed attempts share one, because each address may fail in its own way."""
@@ -262,6 +268,8 @@ class Members:
         view.snapshot_index = report.snapshot_index
         if (report.stage, report.run_id) == (view.stage, view.run_id):
             return False
+        if report.run_id != view.run_id:
+            view.broken_at = ()
         view.stage, view.run_id, view.since = report.stage, report.run_id, self._clock.monotonic()
         return True
 

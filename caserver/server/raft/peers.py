@@ -22,6 +22,7 @@ class PeerView(Struct):
     heard_at: float = 0.0  # time of its last message
     linked: bool = False  # this server's report was sent on the current link
     linked_at: float = 0.0
+    broken_at: tuple[float, ...] = ()  # the latest ends of the link to this run of the peer
     clock_ahead: float | None = None  # seconds of its wall clock ahead of ours; None: not heard on this link
     wall_offset: float = 0.0  # seconds from our monotonic clock to its wall clock
     keys: KeyReport | None = None  # heard on this link

@@ -147,6 +147,7 @@ class Leadership:
         default=frozenset(), compare=False
     )  # connected peers that say that they have no vote
     link_faults: Mapping[str, LinkFault] = field(default_factory=dict, compare=False)  # of listed peers that run
+    unstable: tuple[str, ...] = field(default=(), compare=False)  # listed peers whose links keep breaking
     # The addresses of two processes that run under one name, also under that of this server.
     twins: Mapping[str, tuple[str, ...]] = field(default_factory=dict, compare=False)
     # Of this server, the listed ones and the connected ones, as far as they are known.

@@ -59,3 +59,35 @@ def test_after_a_repair_the_peer_gets_its_time_to_dial_back(lab):
     note(lab, LinkKind.OUTBOUND_ONLY)
 
     assert fault_of_c(lab) is None
+
+
+def break_link(lab):
+    lab.unlink("A", "C")
+    lab.run(1, step=0.05)
+    lab.link("A", "C")
+    lab.run(1, step=0.05)
+
+
+def unstable(lab):
+    return [lab[name].engine.leadership().unstable for name in "ABC"]
+
+
+def test_a_link_is_unstable_from_its_third_break_until_two_minutes_after_the_first(lab):
+    for _ in range(3):
+        assert unstable(lab) == [(), (), ()]
+        break_link(lab)
+
+    lab.run(113, step=0.1)
+    assert unstable(lab) == [("C",), (), ("A",)]
+
+    lab.run(2, step=0.1)
+    assert unstable(lab) == [(), (), ()]
+
+
+def test_restarts_make_no_link_unstable(lab):
+    for _ in range(3):
+        lab.start("C", lab.crash("C"))
+        lab.link_all()
+        lab.run(2, step=0.05)
+
+    assert unstable(lab) == [(), (), ()]
