@@ -348,6 +348,7 @@ async def test_only_a_running_agent_removes_a_service_and_only_until_its_next_re
 async def test_doctor_warns_of_a_removed_service_that_has_missed_a_change(fleet):
     web = await fleet.checked("web-1")
     await put(fleet.world, REPORT, {"Reporter": web.reporter, "Services": [], "Configured": ["other"]}, web.token)
+    read(await put(fleet.world, f"/v1/acl/host/{web.id}", {"Services": ["other"]}))
     await fleet.stop(web)
     warned = []
     for _ in range(2):
