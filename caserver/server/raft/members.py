@@ -236,6 +236,8 @@ class Members:
         else:  # only now: the first report of a peer may arrive before the link to it is up
             view.clock_ahead = view.keys = view.committed = None
             view.broken_at = (*view.broken_at, self._clock.monotonic())[-BREAKS:]
+        if self.addresses.twins.keys() & {self._node, peer}:  # they cut each other off, which is a fault of its own
+            view.broken_at = ()
 
     def is_unstable(self, peer: str) -> bool:
         """Whether the link to a peer keeps breaking, as with lost packets. At most moments, such a link seems healthy."""
