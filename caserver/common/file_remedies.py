@@ -15,7 +15,7 @@ _REMEDIES: dict[int | None, str] = {
     errno.ENOSPC: "make room on the disk of {path}, which lacks space or inodes",
     errno.EDQUOT: "raise the quota on the disk of {path}",
     errno.EACCES: _PERMIT,
-    errno.EPERM: _PERMIT,
+    errno.EPERM: f"{_PERMIT}, and remove any attribute that forbids it (lsattr)",
     # The unit of systemd makes every other directory read-only.
     errno.EROFS: "mount the disk of {path} for writing, or add the directory to ReadWritePaths= of the systemd unit "
     "and restart the server",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import zlib
 from collections.abc import Callable, Mapping, Sequence
+from errno import ENOENT
 from functools import partial
 from math import ceil
 from pathlib import Path
@@ -21,6 +22,7 @@ from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import as_json, complain, format_flag, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
+from caserver.common.files import DRAFT
 from caserver.errors import InvalidArchive
 from caserver.pki.checks import Check, as_documents
 from caserver.server.node.archive import Meta, read_meta
@@ -74,7 +76,9 @@ def save(parsed: Parsed, environ: Mapping[str, str], target: Path) -> Saved:
     except InvalidArchive as exc:
         raise ActionFailed(Action("verify the backup"), exc) from exc
     except OSError as exc:
-        raise ActionFailed(Action("write the backup"), f"{exc.filename or target}: {exc.strerror}") from exc
+        name = str(exc.filename or target).removesuffix(DRAFT)
+        remedy = "; its directory does not exist, so create it, or name another file" * (exc.errno == ENOENT)
+        raise ActionFailed(Action("write the backup"), f"{name}: {exc.strerror}{remedy}") from exc
     checks = check_folder(api, environ) if _is_cluster_of_shell(parsed) else []
     return Saved(target, size, meta, answer.headers.get("X-Consul-Index", ""), checks)
 

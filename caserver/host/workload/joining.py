@@ -173,7 +173,8 @@ def _require_all_services(source: str, given: JoinString, wanted: Settings) -> N
     services = [each.service for each in wanted.workloads]
     if missing := [each for each in services if not {each, each.removesuffix("-sidecar-proxy")} & {*given.services}]:
         correction = outside("correct it in -service or in the workload block").given("if the name is mistyped")
-        remedy = correction.otherwise(invitation(services), "if this host needs all these services")
+        remedy = correction.otherwise(outside("use the right one"), "if the string was made for another host")
+        remedy = remedy.otherwise(invitation(services), "if this host needs all these services")
         problem = f"{source} does not allow {', '.join(missing)}, and it would replace any former one"
         raise ClientError(f"{problem}; it allows only {', '.join(given.services)}", str(remedy))
 

@@ -52,7 +52,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.WRITE_FAILED: (
         "its agent cannot write the files",
         outside(
-            f"check the free space, the free inodes and the permissions, and that no other service has the directory; {_LOG}"
+            f"check the free space, inodes, permissions and attributes (lsattr) of the directory, and that no other service has it; {_LOG}"
         ),
     ),
     Obstacle.COMMAND_FAILED: (

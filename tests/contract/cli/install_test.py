@@ -219,7 +219,7 @@ def test_a_join_string_for_one_service_does_not_cut_off_another(system, join_fla
     with pytest.raises(ClientError, match="does not allow db") as caught:
         system.workload(join_flag(), *WEB)
 
-    assert "-service=web -service=db" in caught.value.remedy
+    assert caught.value.remedy.index("made for another host") < caught.value.remedy.index("-service=web -service=db")
     assert system.files() == before
 
 

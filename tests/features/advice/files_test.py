@@ -37,3 +37,9 @@ async def test_validate_names_the_mistake(place, broken, words, corrected, untru
     correct = Hand(words, lambda: file.write_text(corrected))
 
     await Operator(place, correct, untrue=[rf"\b{untrue}\b"]).achieve("caserver validate file.hcl")
+
+
+async def test_a_backup_into_a_missing_directory(place):
+    create = Hand("create it", Path("backups").mkdir)
+
+    await Operator(place, create, untrue=["caserver-new"]).achieve("caserver backup backups/ca.snap")
