@@ -23,15 +23,19 @@ from caserver.server.state.stored.level_numbers import FIRST_LEVEL, HIGHEST_LEVE
 PROTOCOL = 3  # of the messages between servers at the first level
 FIRST_FRAMES = 6  # version of the forwarded requests of a server that announces none
 RESTORED = "-restored"  # ends a generation that `server -restore` began
-_OTHER_RESTORE = (
-    "did not begin with the same snapshot (empty its data_dir, and give -restore the same file and ca_config)"
+_JUST_RESTORED = (
+    "; only if you are restoring both as one cluster, one of them did not begin with the same snapshot (move the files out of "
+    "its data_dir, and give -restore the same file and ca_config)"
 )
 # Only the operator knows whose data counts: a restore begins the numbers anew, and servers with old disks elect a leader, too.
 _CHOOSE_DATA = (
-    "they differ in a `caserver recover import` or a restore. If the latest one was intended, keep the server that got it, even "
-    "if only the other has a leader; if it was a mistake and has served nothing, keep the other. Stop only the server that you "
-    "do not keep, and move the files out of its data_dir to a safe place. Then start it with -rejoin if the kept server has a "
-    "leader; otherwise import the same exports, or give -restore the same file and ca_config, as on the kept server"
+    "they differ in a `caserver recover import` or a restore, and you can keep the data of only one side. The other side loses "
+    "its changes, also rotations and revocations, so first save a backup of each side that has a leader. If operators have "
+    "changed only one side since then, keep that side. Otherwise keep the side with the latest import or restore that was "
+    "intended, even if only the other has a leader, and afterwards repeat the lost changes; if none was intended, keep the "
+    "side without one. Stop only the servers that you do not keep, and move the files out of their data_dir to a safe place. "
+    "Then start them with -rejoin if the kept side has a leader; otherwise import the same exports, or give -restore the same "
+    "file and ca_config, as on the kept side. If it has had neither, follow: caserver help lost-majority"
 )
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
@@ -177,10 +181,9 @@ class Membership:
             return conflict
         restored = any(str(each).endswith(RESTORED) for each in (hello.generation, self._generation))
         if _differ(hello.cluster_id, self._cluster_id):
-            just_restored = f"; only if you are restoring both as one cluster, one of them {_OTHER_RESTORE}"
             return (
                 f"it belongs to cluster {hello.cluster_id}, this server to cluster {self._cluster_id}: "
-                f"correct the `peer` addresses, and give each cluster its own cluster_secret{just_restored if restored else ''}"
+                f"correct the `peer` addresses, and give each cluster its own cluster_secret{_JUST_RESTORED if restored else ''}"
             )
         if _differ(hello.generation, self._generation):
             return (
