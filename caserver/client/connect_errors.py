@@ -22,19 +22,19 @@ _CLOSED = (
     "the server has closed the connection; repeat the request, and if it fails again, read the log of the server: "
     "this address may have reached limits.http_max_conns_per_client. Otherwise check the port and any proxy"
 )
-_PERMIT = "let your user open the socket, or let the firewall of this machine pass the connection"
 _LOCAL: dict[int | None, str] = {  # these errors say nothing about the server
     errno.EADDRNOTAVAIL: (
-        "stop the program that uses up the local ports of this machine (`ss -tanp` shows it); if ports are free, this "
-        "machine lacks an address of that IP version"
+        "if `ss -tanp` shows that a program uses up the local ports, stop that program; otherwise give this machine an "
+        "address of that IP version, or use the other version"
     ),
     errno.EAFNOSUPPORT: "use an address of the other IP version",
     errno.ENETUNREACH: "check the address, and the network and the routes of this machine",
     errno.EMFILE: "raise the limit for open files (`ulimit -n`, or LimitNOFILE)",
     errno.ENFILE: "raise this machine's limit for open files (fs.file-max)",
-    errno.EACCES: _PERMIT,
-    errno.EPERM: _PERMIT,
+    errno.EACCES: "use a user who may open that socket or address, or change the permission or rule that forbids it",
+    errno.EPERM: "let the firewall of this machine pass the connection",
 }
+_BLOCKED = frozenset({errno.ENETUNREACH, errno.EPERM})  # a proxy may be the only way out
 
 
 class Cause(NamedTuple):
@@ -78,9 +78,9 @@ def cause_of(exc: OSError, route: Route, dialed: str, hint: str, *, in_handshake
         hint, remedy = f"; the port is open, but the TLS handshake has got no answer{hint}", _STALLED
         stage = "handshake"
     else:
-        if code is ConnectionCode.UNREACHABLE and exc.errno in _LOCAL:
+        if exc.errno in _LOCAL:
             remedy, stage = _LOCAL[exc.errno], "local"
-        if not (route.note or route.is_local):
+        if not (route.note or route.is_local) and (not stage or exc.errno in _BLOCKED):
             remedy += "; if this host needs a proxy, set HTTPS_PROXY"
             proxy = "unset"
     return Cause(code, f"dial {dialed}: {prefix}", reason + hint, remedy, proxy, stage)

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from ipaddress import ip_address
 from itertools import takewhile
 from operator import attrgetter
 
@@ -26,6 +24,7 @@ from caserver.cli.frame.failures import Action
 from caserver.cli.frame.flags import CommandFailed, Parsed, UsageError
 from caserver.client.probe import Handshake, Probe, UnusableIdentity
 from caserver.common.net.host_port import PORT_MAX
+from caserver.common.net.ip_addresses import is_ip
 from caserver.common.text.fields import Secret
 from caserver.health.cluster import subjects_of
 from caserver.health.judgement import Judgement
@@ -206,10 +205,7 @@ def _server_name(parsed: Parsed) -> str:
 def _dns_name(parsed: Parsed) -> str:
     """Return the name in -tls; empty for an address or localhost, which say nothing about the clients."""
     name = _server_name(parsed)
-    with suppress(ValueError):
-        ip_address(name)
-        return ""
-    return "" if name == "localhost" else name
+    return "" if name == "localhost" or is_ip(name) else name
 
 
 def _probe(parsed: Parsed) -> Probe:
