@@ -99,6 +99,7 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
         *_check_unseen(found, "OtherProtocol"),
         *_check_unseen(found, "OtherCAs"),
         *_check_unserved(found),
+        *_check_dropped(found),
         *_check_unsure(found),
     ]
     if found["Unknown"]:
@@ -143,16 +144,22 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 
 
 def _check_unserved(found: Holders) -> list[Check]:
-    """Warn of programs that may run without an agent. Removing the service from its host ends that, unless it is behind."""
-    if not (holders := [holder for holder in unserved(found) if holder["IsBehind"] or holder.get("LacksAgent")]):
+    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
         return []
-    first, names = holders[0], titles(holders)
-    text = f"no agent renews the leaf of {names} any more"
-    text += ", and the present roots are missing there" if all(holder["IsBehind"] for holder in holders) else ""
-    remedy = received(f"for {_title(first)}, " * (len(holders) > 1) + first["Remedy"], first.get("Commands", ()))
-    if not first.get("LacksAgent"):
-        remedy = remedy.otherwise(outside("this warning ends when its leaf expires"))
-    return [finding("HolderBehind", "holders", text, remedy)]
+    text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots"
+    remedy = (
+        "unless another agent now writes the files of such a program, let an agent serve it again, or stop the program; "
+        "this warning ends when the former leaf expires"
+    )
+    return [finding("HolderBehind", "holders", text, outside(remedy))]
+
+
+def _check_dropped(found: Holders) -> list[Check]:
+    """Warn of programs that may run without an agent, before they miss a change or their leaves expire."""
+    if not (holders := [holder for holder in unserved(found) if holder.get("LacksAgent")]):
+        return []
+    text = f"no agent renews the leaf of {titles(holders)} any more"
+    return [finding("HolderBehind", "holders", text, _remedy_for(holders[0]))]
 
 
 def _check_unsure(found: Holders) -> list[Check]:
@@ -261,6 +268,11 @@ def _remedy_of(holder: Straggler) -> Remedy:
     return received(holder["Remedy"], holder.get("Commands", ()))
 
 
+def _remedy_for(holder: Straggler) -> Remedy:
+    """Like ``_remedy_of``, for a finding that may name several holders."""
+    return received(f"for {_title(holder)}, {holder['Remedy']}", holder.get("Commands", ()))
+
+
 def _with_grace(check: Check, source: Holders | Straggler, now: datetime) -> Check:
     """Make a failure pending until the end of its grace. Release 0.5.0 gives none."""
     until = source.get("PendingUntil")
@@ -345,8 +357,7 @@ def check_blockers(found: Holders) -> list[Check]:
 def _first_remedy(blockers: Blockers) -> Remedy:
     """Return the remedy of the first blocker."""
     if blockers["Named"]:
-        holder = blockers["Named"][0]
-        return received(f"for {_title(holder)}, {holder['Remedy']}", holder.get("Commands", ()))
+        return _remedy_for(blockers["Named"][0])
     if blockers["Vanished"]:
         dismissal = run("holders dismiss -vanished")
         return outside("start the vanished machines").otherwise(dismissal, "only if they no longer run")

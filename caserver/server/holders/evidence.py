@@ -89,6 +89,7 @@ class Evidence(Struct):
     single_run_hosts: set[str] = field(default_factory=set)  # IDs of the hosts that have only runs with -once
     overdue_hosts: set[str] = field(default_factory=set)  # an agent would have renewed a leaf of their last run by now
     reporting_hosts: set[str] = field(default_factory=set)  # IDs; "" stands for all reporting holders that are no hosts
+    excused: set[FullFinding] = field(default_factory=set)  # unserved, but denied or served by another process
     has_unseen: bool = False  # some holder may follow the change without showing it
     serves_bundle: bool = False
     has_secrets: bool = False  # so each step waits for kubelets
@@ -279,9 +280,10 @@ class _Judge:
         if step is not None and process.may_run and self._is_in_time(step):
             return True
         if step is not None or (self._is_ahead and process.retired is Reason.REMOVED):
-            self._unverified.append(
-                (holding.holder, finding_of(holding, process, process.retired, is_behind=bool(step)))
-            )
+            finding = finding_of(holding, process, process.retired, is_behind=bool(step))
+            self._unverified.append((holding.holder, finding))
+            if holding.service in self._state.denied or any(not other.is_away for other in holding.serving):
+                self._evidence.excused.add(finding)
         return False
 
     def _note_presence(self, holding: Holding, processes: Sequence[Process]) -> None:

@@ -98,10 +98,6 @@ class Processes:
             process = self._of_report(holder, leaf, report, is_latest=report is lasting[0])
             if process.id and not process.retired and self._is_replaced(report, lasting, process.last_failure):
                 process = replace(process, retired=Reason.REPLACED, may_run=not process.is_away)
-            if process.retired is Reason.REMOVED and any(
-                each.since > report.at and not each.is_last for each in lasting
-            ):
-                process = replace(process, retired=Reason.REPLACED)  # the service has moved to another agent
             if process.is_away and not process.has_ended and self._calls_as_another(holder, report.reporter):
                 process = replace(process, has_other_token=True)
             if has_leaf or note_of(report) != Note.NO_LEAF or not (process.is_away or process.retired):

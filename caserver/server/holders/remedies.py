@@ -101,7 +101,7 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     problem, remedy = _words(finding)
     if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
         return _of_refused_service(finding, host, problem, remedy)
-    if lacks_agent(finding, host):
+    if is_dropped(finding, host):
         return problem, _of_dropped_service(finding, host)
     if finding.reason == Reason.OTHER_TOKEN:
         same = dismissal.given("if that agent is the same and is listed as current")
@@ -109,9 +109,9 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     return problem, _of_absence(finding, host, remedy, dismissal)
 
 
-def lacks_agent(finding: FullFinding, host: Host | None) -> bool:
-    """Return whether an agent has dropped a service, and no operator has taken that service from its host."""
-    if finding.reason != Reason.REMOVED or finding.is_secret:
+def is_dropped(finding: FullFinding, host: Host | None) -> bool:
+    """Return whether an agent has dropped a service that has missed no change yet, and that its host, if any, still has."""
+    if finding.reason != Reason.REMOVED or finding.is_secret or finding.is_behind:
         return False
     return host is None or has_service(host, finding.service)
 
@@ -120,12 +120,11 @@ def _of_dropped_service(finding: FullFinding, host: Host | None) -> Remedy:
     serve = outside("let an agent serve it again").given(
         "if the program still runs and no other agent writes its files"
     )
+    ending = outside("nothing is needed, and it is listed only until its leaf expires")
     if host and finding.service in host.services and len(host.services) > 1:
         others = (f"-service={service}" for service in host.services if service != finding.service)
-        return serve.otherwise(
-            run("hosts update", host.name or host.id, *others), "if the service has ended on that host"
-        )
-    return serve.otherwise(outside("this warning ends when its leaf expires"))
+        ending = run("hosts update", host.name or host.id, *others)
+    return serve.otherwise(ending, "if the service has ended there")
 
 
 def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.led_fleet import names
-from tests.testkit.api.revoking import Agent, read
+from tests.testkit.api.revoking import REPORT, Agent, read
 from tests.testkit.operator.obeying import DOCTOR, STATUS, Hand, Operator, wrong
 
 UNKNOWN = {"Roots": [], "Path": []}
@@ -268,13 +268,56 @@ async def test_a_service_that_its_agent_has_dropped(place, look, still_runs):
     assert place.fleet.state.acl.host(db.id).services == (("db", "job") if still_runs else ("db",))
 
 
-@pytest.mark.parametrize("rotates", [False, True])
-async def test_a_service_that_a_later_agent_has_taken_over_causes_no_warning(place, rotates):
+async def warns_of_job(place):
+    return "no agent renews the leaf of job" in " ".join((await place.type(["doctor"])).text.split())
+
+
+async def test_a_service_that_another_agent_has_taken_over_warns_only_a_revocation(place):
     _, job = await without_its_second_service(place)
     job.configured = ("job",)
-    await place.fleet.sibling(job, "1")
-    if rotates:
-        await place.run("caserver rotate -wait")
+    other = await place.fleet.sibling(job, "1")
     await place.wait(60)
 
     assert "WARN" not in await place.run("caserver doctor")
+    assert "may not reach these programs" in (await place.type(["revoke", "-dry-run", "-service=db"])).text
+
+    await place.fleet.stop(other)
+    assert await warns_of_job(place)
+
+
+async def test_a_dropped_service_that_is_denied_needs_no_agent(place):
+    await without_its_second_service(place)
+
+    await place.run("caserver services deny job")
+    await place.wait(60)
+
+    assert not await warns_of_job(place)
+
+
+async def test_a_dropped_service_that_has_missed_a_rotation_keeps_its_warning(place):
+    await without_its_second_service(place)
+    await place.run("caserver rotate -wait")
+    await place.wait(60)
+
+    text = " ".join((await place.type(["doctor"])).text.split())
+
+    assert ("without the present roots" in text, "no agent renews" in text, "hosts update" in text) == (
+        True,
+        False,
+        False,
+    )
+
+
+@pytest.mark.parametrize("is_host", [True, False], ids=["the only service of a host", "a token"])
+async def test_a_dropped_service_that_no_command_can_end(place, is_host):
+    fleet = place.fleet
+    holder = await (fleet.host("job-1", "job") if is_host else fleet.token("job"))
+    job = await fleet.reporting(holder, configured=("job",))
+    job.is_running = False
+    await place.wait(1)
+
+    await put(place.world, REPORT, {"Reporter": job.reporter, "Services": [], "Configured": ["other"]}, job.token)
+    await place.wait(10)
+
+    (named,) = (each for each in (await fleet.survey())["Unverified"]["Named"] if each["Service"] == "job")
+    assert (named["LacksAgent"], named["Commands"], "until its leaf expires" in named["Remedy"]) == (True, [], True)

@@ -18,11 +18,12 @@ from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Gr
 from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.remedies import lacks_agent, words_of
-from caserver.server.holders.risks import Risk
+from caserver.server.holders.remedies import is_dropped, words_of
+from caserver.server.holders.risks import Risk, reload_risks
 from caserver.server.node.survey import Survey
 from caserver.server.state.stored.acl import ACLState
 from caserver.server.state.stored.login import Host
+from caserver.server.state.stored.model import CAState
 
 Confirmed = Annotated[Count, Meta(description="Holders whose programs have confirmed it; one for each service.")]
 Verified = Annotated[Count, Meta(description="Holders whose programs have shown or acknowledged the roots.")]
@@ -84,7 +85,7 @@ class Straggler(Document, frozen=True):
     is_fetched_once: Annotated[bool, Meta(description="Whether it was fetched by hand, or with -once.")] = False
     lacks_reload: Annotated[bool, Meta(description="Whether nothing tells its program to load new files.")] = False
     lacks_agent: Annotated[
-        bool, Meta(description="Whether its agent has dropped the service, although its host, if any, still has it.")
+        bool, Meta(description="In Unverified: it is not behind, but no agent renews its leaf, although one could.")
     ] = False
     keeps_working: Annotated[bool, Meta(description="In Holders: it is behind, but no rotation waits for it.")] = False
 
@@ -123,7 +124,6 @@ class Straggler(Document, frozen=True):
             is_checked=found.reason in _SEEN_BY_CHECK,
             is_fetched_once=found.is_fetched_once,
             lacks_reload=found.lacks_reload,
-            lacks_agent=lacks_agent(found, host),
         )
 
     @classmethod
@@ -159,6 +159,17 @@ class HolderGroup(Document, frozen=True):
     def of(group: Group, acl: ACLState) -> HolderGroup:
         """Build the document."""
         return HolderGroup(group.total, group.vanished, Straggler.each_of(acl, group.named))
+
+    @staticmethod
+    def of_unverified(evidence: Evidence, state: CAState, now: int) -> HolderGroup:
+        """Like ``of``, with the facts that only a look at the present state has."""
+        group = Group.of(evidence.unverified)
+        risks, named = reload_risks(state, group.named, now), list[Straggler]()
+        for each in group.named:
+            host = state.acl.host(each.host_id)
+            lacks_agent = is_dropped(each, host) and each not in evidence.excused
+            named.append(replace(Straggler.of(each, risks.get(each), host), lacks_agent=lacks_agent))
+        return HolderGroup(group.total, group.vanished, tuple(named))
 
     @staticmethod
     def of_absent(group: Group, acl: ACLState) -> HolderGroup:

@@ -45,7 +45,6 @@ from caserver.server.holders.findings import NAMED_MAX, Group
 from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reported import Goal
-from caserver.server.holders.risks import reload_risks
 from caserver.server.node.survey import Survey
 from caserver.server.operations.revocation import DismissHolders
 from caserver.server.state.machine.federation_apply import partners_of
@@ -156,8 +155,6 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
     behind = evidence.behind
     working = [finding for finding in behind if finding.is_skippable and keeps_working(found, finding)]
     awaited = [finding for finding in behind if not finding.is_cut_off or finding.presence == Presence.CONNECTED]
-    unverified = Group.of(evidence.unverified)
-    risks = reload_risks(state, unverified.named, timing.now)
     return Holders(
         confirmed=evidence.confirmed,
         written=evidence.written,
@@ -179,11 +176,7 @@ def holders_of(node: NodeView, found: Survey) -> Holders:
             Group.of(evidence.blockers), state.acl, found.census.next_doubt(), evidence.unsure
         ),
         away=HolderGroup.of_absent(Group.of(evidence.away), state.acl),
-        unverified=HolderGroup(
-            unverified.total,
-            unverified.vanished,
-            tuple(Straggler.of(each, risks.get(each), state.acl.host(each.host_id)) for each in unverified.named),
-        ),
+        unverified=HolderGroup.of_unverified(evidence, state, timing.now),
         cut_off=HolderGroup.of(Group.of(evidence.cut_off), state.acl),
         verified=evidence.verified,
         gone=len(found.census.gone),
