@@ -85,7 +85,7 @@ def check_servers(
             if link:
                 text = link.text
                 remedy = for_leader or repair_links([link], has_majority=leader is not None)
-            elif name in unstable and not for_leader:
+            elif name in unstable and server["SerfStatus"] != "alive" and not for_leader:
                 remedy = usual_remedy(_UNSTABLE, name).given("if it runs").otherwise(remedy, "if it does not")
             found.append(finding(code, "servers", f"{name} {text}; {margin}", remedy, lasted=lasted, subject=name))
     led = f", leader {leader}; {margin}" if leader else ""  # NoLeader is a finding of its own

@@ -164,7 +164,7 @@ CODES = READY_CODES | {
         alert="ServerBehind",
     ),
     "LinkUnstable": Code(
-        f"The connection between two running servers has broken {BREAKS} times within {BREAKS_WITHIN} s, as with lost packets. "
+        f"The connection between two servers has broken {BREAKS} times within {BREAKS_WITHIN} s, without a restart, as with lost packets. "
         "The failure tolerance of `status` and `doctor` does not count on that server.",
         outside("check {server} for lost packets, and for an overload that lets it pause").then(
             wait(BREAKS_WITHIN, until="its connections have proven stable")

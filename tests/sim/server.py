@@ -11,8 +11,8 @@ from typing import Any, cast
 
 from caserver.errors import ProviderUnavailable
 from caserver.server.providers.ports import Cleanup, Provider, ProviderFactory
+from tests.testkit.doubles.controlled_providers import FakeFactory
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import FakeFactory
 
 DELAY_MAX = 50.0  # seconds for an answer; longer than any caller waits
 

@@ -14,7 +14,7 @@ export function drawServers() {
   const upgrade = seen.upgrade?.data;
   fill('servers',
     answer(`${healthy} of ${servers.length} healthy`, leader ? `${leader.Name} is the leader` : 'no leader',
-      servers.length > 1 && !toneOfCode('DataLost') && `tolerates ${plural(tolerance, 'failure')}`,
+      servers.length > 1 && !['DataLost', 'LinkUnstable'].some((code) => toneOfCode(code)) && `tolerates ${plural(tolerance, 'failure')}`,
       upgrade && `cluster level ${upgrade.Level}`),
     [table('Servers', columns, servers.map((each) => row(each, last))), backups(),
       upgrade?.Hint && h('p', { class: 'soft' }, withCode(sentence(upgrade.Hint)))]);

@@ -144,3 +144,14 @@ async def test_a_host_that_was_installed_anew_gets_its_name_back(place):
     await operator.achieve("caserver invite db-1 -service=db -out=db-1.join")
 
     await place.run("caserver invite db-1 -service=db -ensure -out=again.join")
+
+
+async def test_a_server_that_keeps_losing_its_connection(place):
+    log = place.world.leader_log
+    log.unstable = ("n3",)
+    assert "no other server may fail" in (await place.type(["status"])).text
+    repair = Hand("check n3 and n1 for lost packets", lambda: setattr(log, "unstable", ()))
+
+    await Operator(place, repair, wrong("restart")).repair(DOCTOR)
+
+    assert not log.unstable

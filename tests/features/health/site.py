@@ -17,8 +17,9 @@ from caserver.server.providers.builtin.factory import BuiltinFactory
 from caserver.server.raft.status import PeerStatus
 from tests.testkit.api.acl_world import MASTER, get
 from tests.testkit.api.revoking import fleet_of, read
+from tests.testkit.doubles.controlled_providers import ProviderControl, controlled
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import ManualClock, ProviderControl, SeededEntropy, controlled
+from tests.testkit.doubles.fakes import ManualClock, SeededEntropy
 
 CHECKS = "/v1/operator/checks"
 METRICS = "/v1/agent/metrics?format=prometheus"

@@ -4,6 +4,7 @@ import pytest
 
 from caserver.health.cluster import check_links, check_servers
 from caserver.health.facts import Condition
+from caserver.remedies import outside
 
 
 def conditions(**unstable):
@@ -45,3 +46,20 @@ def test_between_two_connections_a_restart_is_not_the_first_advice():
     (found,) = check_servers(health("n3"), reported=check_links(conditions(n1=("n3",))))
 
     assert found.remedy.index("lost packets") < found.remedy.index("start n3")
+
+
+def test_without_a_leader_the_advice_for_that_comes_first():
+    reported = check_links(conditions(n1=("n3",)))
+
+    (found,) = check_servers(health("n3"), for_leader=outside("recover"), reported=reported)
+
+    assert found.remedy == "recover"
+
+
+def test_a_connected_server_keeps_the_remedy_of_its_fault():
+    slow = health()
+    slow["Servers"][2] |= {"Healthy": False, "LastContact": "1s"}
+
+    (found,) = check_servers(slow, reported=check_links(conditions(n1=("n3",))))
+
+    assert found.remedy.startswith("check the disk")

@@ -40,7 +40,8 @@ from caserver.server.providers.vault import naming
 from caserver.server.providers.vault.settings import VaultConfiguration, VaultLocal
 from caserver.server.state.stored.model import CARoot, RootID
 from tests.testkit.builders.formats import FORMATS
-from tests.testkit.doubles.fakes import FakeFactory, SeededEntropy
+from tests.testkit.doubles.controlled_providers import FakeFactory
+from tests.testkit.doubles.fakes import SeededEntropy
 
 BACKDATED = 30  # seconds, as the real one
 Pair = tuple[PrivateKey, str]  # key and certificate (PEM)

@@ -1,4 +1,4 @@
-"""Fakes with behaviour: a replicated log, clock, entropy, Raft status and providers.
+"""Fakes with behaviour: a replicated log, clock, entropy and Raft status.
 
 ``FakeLog`` is the view of one server on a log in this process. It commits through the real state machine and codec.
 ``elsewhere`` returns the view of another server. A ``Tripwire`` counts steps and kills at a chosen one, like ``kill -9``:
@@ -22,28 +22,14 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock, release
 from caserver.common.key_types import CURVES, MLDSA_KEYS, PrivateKey
-from caserver.errors import CaserverError, NotLeader
-from caserver.server.ca_settings.configuration import CAConfiguration
+from caserver.errors import NotLeader
 from caserver.server.internode.addresses import ServerAddress
 from caserver.server.internode.releases import Release
-from caserver.server.keys.private_keys import SignOnlyKey
-from caserver.server.providers.ports import (
-    Backend,
-    Cleanup,
-    Health,
-    Inspection,
-    Leftovers,
-    Prepared,
-    Provider,
-    ProviderFactory,
-    SignedLeaf,
-    SigningOrder,
-)
 from caserver.server.raft.ports import Committed, KeyReport, Leadership, NotCommitted, Outcome, OutcomeUnknown
 from caserver.server.state.machine.state_machine import CAStateMachine
 from caserver.server.state.stored.commands import Command
 from caserver.server.state.stored.level_numbers import HIGHEST_LEVEL
-from caserver.server.state.stored.model import CARoot, CAState
+from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.results import Applied, Result
 from tests.testkit.keys import private_key
 
@@ -274,6 +260,7 @@ class FakeLog:
         self.releases: dict[str, Release] = {}  # overrides for single servers
         self.addresses: dict[str, ServerAddress] = {}
         self.is_removed = False
+        self.unstable: tuple[str, ...] = ()
         self.fresh_until = float("inf")  # end of the lease
         self.seen_at = float("inf")  # an earlier time stands for a frozen thread of Raft
         self.unproven = False  # a leader without a quorum: barriers fail
@@ -293,7 +280,14 @@ class FakeLog:
         """Like the real log, return the same object until something changes."""
         shared = self._shared
         peers = {view.node: True for view in shared.views if view.node != self.node} | self.links
-        tables = (peers, set(shared.unlisted), dict(self.addresses), dict(self.releases), dict(self.keys))
+        tables = (
+            peers,
+            set(shared.unlisted),
+            dict(self.addresses),
+            dict(self.releases),
+            dict(self.keys),
+            self.unstable,
+        )
         clocks = (self.fresh_until, self.seen_at, self.clock_offset, self.outvoted, self.majority_clock)
         facts = (self.node, shared.leader, shared.term, shared.list_index, self.is_removed, clocks, tables)
         if facts != self._facts:  # tests ask millions of times
@@ -315,6 +309,7 @@ class FakeLog:
             peers={name: linked for name, linked in peers.items() if name not in shared.unlisted},
             is_listed=self.node not in shared.unlisted,
             is_removed=self.is_removed,
+            unstable=self.unstable,
             addresses=dict(self.addresses),
             list_index=shared.list_index,
             releases=dict.fromkeys((self.node, *peers), Release(release(), HIGHEST_LEVEL)) | self.releases,
@@ -477,122 +472,3 @@ class FakeReset:
     def remove(self) -> None:
         self.index = 0
         self.removed += 1
-
-
-@dataclass
-class ProviderControl:
-    """Controls and records the provider calls of one server."""
-
-    tripwire: Tripwire = field(default_factory=Tripwire)
-    failures: dict[str, CaserverError] = field(default_factory=dict)  # member -> raised until removed
-    calls: list[str] = field(default_factory=list)
-    cleaned_up: list[int] = field(default_factory=list)  # epochs
-    hang: asyncio.Event | None = None  # while set to an event, sign_leaves waits for it
-    useless_cross_signing: bool = False  # cross_sign returns its argument
-    health: Health | None = None  # the result of check_health
-
-    def note(self, member: str) -> None:
-        """Record one call; raises the failure that the test set."""
-        self.tripwire.step(f"provider {member}")
-        self.calls.append(member)
-        if failure := self.failures.get(member):
-            raise failure
-
-
-class FakeProvider:
-    """A real provider that obeys a ``ProviderControl``."""
-
-    def __init__(self, inner: Provider, control: ProviderControl) -> None:
-        self._inner = inner
-        self._control = control
-
-    async def inspect(self) -> Inspection:
-        self._control.note("inspect")
-        return await self._inner.inspect()
-
-    async def prepare(self, *, now: datetime, epoch: int) -> Prepared:
-        self._control.note("prepare")
-        prepared = await self._inner.prepare(now=now, epoch=epoch)
-        self._control.tripwire.step("prepared")
-        return prepared
-
-    async def sign_leaves(self, orders: Sequence[SigningOrder]) -> Sequence[SignedLeaf | CaserverError]:
-        self._control.note("sign_leaves")
-        if self._control.hang is not None:
-            await self._control.hang.wait()
-        return await self._inner.sign_leaves(orders)
-
-    async def cross_sign(
-        self, certificate_pem: str, *, csr_pem: str | None, serial: int, not_before: datetime, not_after: datetime
-    ) -> str:
-        self._control.note("cross_sign")
-        if self._control.useless_cross_signing:
-            return certificate_pem
-        signed = await self._inner.cross_sign(
-            certificate_pem, csr_pem=csr_pem, serial=serial, not_before=not_before, not_after=not_after
-        )
-        self._control.tripwire.step("cross-signed")
-        return signed
-
-    async def check_health(self, now: datetime) -> Health:
-        self._control.note("check_health")
-        return self._control.health or await self._inner.check_health(now)
-
-    async def run_trial(self, sign):
-        return await self._inner.run_trial(sign)
-
-    async def check_credentials(self, now):
-        if failure := self._control.failures.get("check_credentials"):
-            raise failure
-        return await self._inner.check_credentials(now)
-
-
-class FakeCleanup:
-    """A real cleanup behind a control; None is that of a provider without a server."""
-
-    def __init__(self, inner: Cleanup | None, control: ProviderControl) -> None:
-        self._inner = inner
-        self._control = control
-
-    def leftovers(self, configuration: CAConfiguration, *, cluster_id: str, epoch: int) -> Leftovers | None:
-        if self._inner is None:
-            return None
-        return self._inner.leftovers(configuration, cluster_id=cluster_id, epoch=epoch)
-
-    async def is_home_of(self, configuration: CAConfiguration, **objects: Any) -> bool:
-        return self._inner is not None and await self._inner.is_home_of(configuration, **objects)
-
-    async def remove(
-        self, configuration: CAConfiguration, *, cluster_id: str, epoch: int, keep: Backend | None
-    ) -> None:
-        self._control.note("cleanup")
-        self._control.cleaned_up.append(epoch)
-        if self._inner is not None:
-            await self._inner.remove(configuration, cluster_id=cluster_id, epoch=epoch, keep=keep)
-
-
-class FakeFactory:
-    """Reads configurations like ``real``, but builds other providers."""
-
-    def __init__(self, real, build, cleanup):
-        self.keys, self.inner_keys, self.read, self.opened = real.keys, real.inner_keys, real.read, real.opened
-        self.build, self.cleanup, self.device, self.shared = build, cleanup, real.device, real.shared
-
-
-def controlled(factory: ProviderFactory, control: ProviderControl) -> ProviderFactory:
-    """Return ``factory`` with providers and a cleanup that obey ``control``."""
-
-    def build(
-        configuration: CAConfiguration,
-        *,
-        trust_domain: str,
-        cluster_id: str,
-        root: CARoot | None,
-        signing_key: SignOnlyKey | None,
-    ) -> Provider:
-        inner = factory.build(
-            configuration, trust_domain=trust_domain, cluster_id=cluster_id, root=root, signing_key=signing_key
-        )
-        return FakeProvider(inner, control)
-
-    return FakeFactory(factory, build, FakeCleanup(factory.cleanup, control))

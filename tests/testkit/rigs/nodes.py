@@ -43,8 +43,9 @@ from caserver.server.replication.log import Log
 from caserver.server.state.stored.commands import IssueLeaves
 from caserver.server.state.stored.model import CARoot, CAState
 from tests.testkit.builders.formats import parse_initial
+from tests.testkit.doubles.controlled_providers import ProviderControl, controlled
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.judges.faults import degraded
 from tests.testkit.judges.paths import verify_chain
 from tests.testkit.keys import key_pem, private_key

@@ -52,9 +52,10 @@ from caserver.server.state.stored.model import CAState, Stolen
 from tests.testkit.builders import jwts as tokens
 from tests.testkit.builders.acl_states import auth_method, binding_rule, token
 from tests.testkit.builders.company import Company
+from tests.testkit.doubles.controlled_providers import ProviderControl, controlled
 from tests.testkit.doubles.external import FakeVault
 from tests.testkit.doubles.fake_raft import ChangingRaft
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl, SeededEntropy, controlled, settle
+from tests.testkit.doubles.fakes import FakeLog, ManualClock, SeededEntropy, settle
 from tests.testkit.keys import private_key
 from tests.testkit.rigs.assembled import agent_settings, assembled
 from tests.testkit.rigs.external_provider import VAULT

@@ -12,8 +12,9 @@ from caserver.server.authority.clock_guard import STEADY
 from caserver.server.authority.upkeep.provider_health import Ability
 from caserver.server.authority.upkeep.signing_trials import LATE_RETRY
 from caserver.server.keys.keyring import Keyring
+from tests.testkit.doubles.controlled_providers import ProviderControl
 from tests.testkit.doubles.external import FakeVault
-from tests.testkit.doubles.fakes import FakeLog, ManualClock, ProviderControl
+from tests.testkit.doubles.fakes import FakeLog, ManualClock
 from tests.testkit.judges.faults import degraded
 from tests.testkit.rigs.nodes import Node, build_node, leading_node, running
 
