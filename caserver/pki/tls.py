@@ -177,6 +177,8 @@ def _with_minimum(context: ssl.SSLContext, minimum: ssl.TLSVersion) -> ssl.SSLCo
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
     if minimum < TLS13:
         context.set_ciphers(_TLS12_CIPHERS)
+    else:  # MaxProtocol in the OpenSSL configuration of the machine would leave no version
+        context.maximum_version = TLS13
     return context
 
 

@@ -68,3 +68,15 @@ async def test_a_follower_that_cannot_forward_says_so_everywhere(tmp_path):
         hands = Hand("reach the forward port", lambda: None), Hand("undo any change of forward_port", correct)
         await Operator(place, *hands, untrue=["falls behind", "next failure stops"]).repair()
         give_back([closed])
+
+
+def test_a_server_joins_although_its_machine_limits_tls_to_version_1_2(tmp_path):
+    limit = tmp_path / "openssl.cnf"
+    limit.write_text("openssl_conf = a\n[a]\nssl_conf = b\n[b]\nsystem_default = c\n[c]\nMaxProtocol = TLSv1.2\n")
+    with real(tmp_path) as place:
+        place.terminal.environ["OPENSSL_CONF"] = str(limit)
+
+        place.restart(place.terminal)
+
+        linked(place.cluster)
+        assert place.terminal.get("/v1/agent/connect/ca/leaf/web", token=MANAGEMENT).status == 200
