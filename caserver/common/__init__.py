@@ -12,7 +12,7 @@ Nothing here decides trust.
 * ``holder_names``: the short name of a holder.
   ``holder_times``: how long programs get to load new files. ``host_times``: when a host counts as silent.
   ``pod_times``: the lifetimes and renewal of a pod's leaf.
-* ``files``: writes atomically, and sets foreign files aside. ``file_marks``: marks our own.
+* ``files``: writes atomically, and sets foreign files aside. ``file_marks``: marks our own. ``byte_locks``: locks a directory.
   ``memory_file``: files without a disk. ``file_remedies``: the remedy for each error of a write.
   ``file_types``: says what is at a path.
 * ``programs``: parses a command of the operator. ``command_output``: runs it within limits.

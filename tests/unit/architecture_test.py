@@ -98,6 +98,7 @@ ROOMS = {
         "pod_times",
         "command_output",
         "programs",
+        "byte_locks",
         "file_marks",
         "files",
         "memory_file",

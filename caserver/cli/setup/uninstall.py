@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
 import shlex
@@ -20,7 +19,7 @@ from caserver.cli.setup.installed import Installed, joined_host
 from caserver.cli.setup.machine import PROGRAM, Machine
 from caserver.common.file_types import is_dir, is_file
 from caserver.common.files import DRAFT, KEPT
-from caserver.server.raft.storage.file_names import LOCK_FILE
+from caserver.server.raft.storage.disk import is_in_use
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,13 +159,8 @@ def _delete(place: Path, but: Collection[Path] = ()) -> None:
 
 def _refuse_running_server(machine: Machine, data_dir: str) -> None:
     """CommandFailed if a server that no unit of ours has started uses the data."""
-    try:
-        with (machine.at(data_dir) / LOCK_FILE).open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except FileNotFoundError, NotADirectoryError:
-        pass
-    except BlockingIOError as exc:
-        raise CommandFailed(f"a server still uses {data_dir}; stop it, and run uninstall again") from exc
+    if is_in_use(machine.at(data_dir)):
+        raise CommandFailed(f"a server still uses {data_dir}; stop it, and run uninstall again")
 
 
 def _plan_stop(machine: Machine, unit: str) -> None:

@@ -11,11 +11,11 @@ import fcntl
 import hashlib
 import os
 import resource
-import struct
 from contextlib import suppress
 from pathlib import Path
 
 from caserver.client.leaf_files import chain_in
+from caserver.common.byte_locks import byte_lock, is_locked
 from caserver.common.files import read_regular
 from caserver.host.workload.files import opened
 from caserver.host.workload.ownership import CERT
@@ -24,7 +24,6 @@ from caserver.pki.certificates import uri_sans
 from caserver.pki.spiffe import parse_service_uri
 from caserver.remedies import outside
 
-_FLOCK = struct.Struct("hhqqi4x")  # struct flock: type, whence, start, length, process
 OWN_DIRECTORY = "give each service its own directory, with -out or the setting directory"
 
 
@@ -91,17 +90,6 @@ def _is_occupied(directory: Path, service: str) -> bool:
             os.close(descriptor)
     except OSError:
         return False
-
-
-def is_locked(descriptor: int, start: int, length: int = 1) -> bool:
-    """Return whether another descriptor has a lock on one of these bytes; OSError."""
-    found = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, byte_lock(fcntl.F_WRLCK, start, length))
-    return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
-
-
-def byte_lock(kind: int, start: int, length: int = 1) -> bytes:
-    """Return the argument of ``fcntl`` for a lock."""
-    return _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
 
 
 def _byte(service: str) -> int:

@@ -18,10 +18,10 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.client.state_file import is_no_file
+from caserver.common.byte_locks import byte_lock, is_locked
 from caserver.common.file_types import exists
 from caserver.host.workload.access import STATE_FILE
 from caserver.host.workload.files import opened
-from caserver.host.workload.occupancy import byte_lock, is_locked
 from caserver.host.workload.settings import Settings
 
 _BYTES = 1 << 32  # of one state file; the mark of an agent selects one

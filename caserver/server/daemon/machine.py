@@ -57,7 +57,7 @@ RaftLog = RaftThread[Command, CAState, Result]
 
 def refuse_second_start(config: AgentConfig) -> None:
     """Raise Conflict if this server runs already. Call it first: its files and ports are in use then, and would get the blame."""
-    if config.data_dir is None or not exists(config.data_dir / LOCK_FILE):
+    if config.data_dir is None or not (exists(config.data_dir / LOCK_FILE) or marker_hint(config.data_dir)):
         return
     with closing(PosixDisk(config.data_dir)) as disk:
         try:

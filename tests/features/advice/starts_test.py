@@ -59,11 +59,13 @@ async def test_a_wrong_path_in_data_dir(tmp_path, servers, has_backups):
         await operator.achieve("caserver server")
 
 
-@pytest.mark.parametrize("flags", [(), ("-restore=backup.snap",)])
-def test_a_second_start_says_that_the_server_runs(tmp_path, flags):
+@pytest.mark.parametrize(("flags", "has_lock"), [((), True), (("-restore=backup.snap",), True), ((), False)])
+def test_a_second_start_says_that_the_server_runs(tmp_path, flags, has_lock):
     settings = {"audit": {"file": str(tmp_path / "audit.log")}, "cluster_secret": keygen()}
     with Cluster(tmp_path, ("n1",), settings=settings).start_ready() as cluster:
         (node,) = cluster
+        if not has_lock:
+            (node.data_dir / "lock").unlink()
 
         second = run_cli("server", f"-config-file={node.config_file}", *flags)
 

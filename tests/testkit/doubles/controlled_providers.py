@@ -6,10 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from functools import lru_cache
 from typing import Any
-
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from caserver.errors import CaserverError
 from caserver.server.ca_settings.configuration import CAConfiguration
@@ -27,8 +24,6 @@ from caserver.server.providers.ports import (
     SigningOrder,
 )
 from caserver.server.state.stored.model import CARoot
-
-_derived_key = lru_cache(maxsize=1024)(ec.derive_private_key)  # most tests have the same seed
 from tests.testkit.doubles.fakes import Tripwire
 
 

@@ -19,14 +19,18 @@ from pathlib import Path
 
 from msgspec import Struct
 
+from caserver.commands import System
+from caserver.common.byte_locks import byte_lock, is_locked
 from caserver.common.file_remedies import make_directory
 from caserver.common.file_types import exists
+from caserver.common.systems import runs_on
 from caserver.server.raft.storage.file_names import LOCK_FILE
 
 _DIRECTORY_MODE = 0o700
 _FILE_MODE = 0o600
 _AHEAD = bytes(64 << 10)  # written behind an append that leaves the space allocated before
 _NOT_FOUND = {errno.ENOENT, errno.ENOTDIR, errno.EACCES, errno.ESTALE}
+_LOCKED_BYTE = 0  # of the directory; a workload agent locks other bytes
 _SPARE = 2  # descriptors in reserve: without one the journal could not be rewritten, and the server would stop
 _OPEN = os.O_CLOEXEC | os.O_NOFOLLOW  # a symbolic link in the directory must not redirect writes
 
@@ -153,6 +157,7 @@ class PosixDisk:
         try:
             # A lock of flock belongs to the open file, so it also excludes another disk in the same process.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            self._lock_directory()
         except OSError as exc:
             os.close(descriptor)
             if exc.errno != errno.EWOULDBLOCK:
@@ -163,6 +168,15 @@ class PosixDisk:
                 str(self._directory),
             ) from exc
         self._lock = descriptor
+
+    def _lock_directory(self) -> None:
+        """Lock the directory itself, too. Somebody may delete the lock file as stale, and a second process would rewrite the log."""
+        if self._listing is None or not runs_on(System.LINUX):
+            return
+        if _is_taken(self._listing):
+            raise BlockingIOError(errno.EWOULDBLOCK, os.strerror(errno.EWOULDBLOCK))
+        with suppress(OSError):
+            fcntl.fcntl(self._listing, fcntl.F_OFD_SETLK, byte_lock(fcntl.F_RDLCK, _LOCKED_BYTE))
 
     def close(self) -> None:
         """Close all files and release the directory."""
@@ -288,3 +302,29 @@ class MemoryDisk:
     def close(self) -> None:
         """Release the disk."""
         self._locked = False
+
+
+def is_in_use(directory: Path) -> bool:
+    """Return whether a process has locked a data directory. Unlike ``PosixDisk.lock``, this creates nothing."""
+    try:
+        with (directory / LOCK_FILE).open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except FileNotFoundError, NotADirectoryError:
+        pass
+    except BlockingIOError:
+        return True
+    try:
+        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    try:
+        return _is_taken(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def _is_taken(directory: int) -> bool:
+    try:
+        return runs_on(System.LINUX) and is_locked(directory, _LOCKED_BYTE)
+    except OSError:  # NFS cannot lock a directory
+        return False

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from caserver.server.raft.storage.disk import PosixDisk
+from caserver.server.raft.storage.disk import LOCK_FILE, PosixDisk, is_in_use
 from tests.testkit.doubles.memory_disk import MemoryDisk
 from tests.testkit.rigs.resource_limits import files_limited_to, no_more_descriptors
 
@@ -90,6 +90,21 @@ class TestPosixDisk:
         with pytest.raises(BlockingIOError, match="another caserver process"):
             second.lock()
         first.close()
+        second.lock()
+        second.close()
+
+    def test_the_lock_outlasts_its_file(self, tmp_path: Path) -> None:
+        first, second = PosixDisk(tmp_path), PosixDisk(tmp_path)
+        first.lock()
+
+        (tmp_path / LOCK_FILE).unlink()
+
+        assert is_in_use(tmp_path)
+        for _ in range(2):  # the first attempt creates the file again
+            with pytest.raises(BlockingIOError, match="another caserver process"):
+                second.lock()
+        first.close()
+        assert not is_in_use(tmp_path)
         second.lock()
         second.close()
 
