@@ -160,7 +160,9 @@ def _by_handshake(acceptance: list[Check], found: list[Check]) -> list[Check]:
     """Return the result of the handshake with its limit, unless requests have shown more."""
     if not acceptance or any(each.name == acceptance[0].name for each in found):
         return []
-    limit = Check("requests", "not checked: after the handshake, rules of the service may still refuse you")
+    limit = Check(
+        "requests", "not checked: after the handshake, the rules or the protocol of the service may still refuse you"
+    )
     return acceptance if acceptance[0].remedy else [*acceptance, limit]
 
 

@@ -505,6 +505,7 @@ def _how_to_load(workload: Workload) -> str:
     if workload.directory is None:
         return "read the log of the program, or restart it"
     files = f"the files in {workload.directory}, not a copy or a version below it"
+    files += " (with containers or PrivateTmp, both must share that directory)"
     if workload.command or workload.roots_command:
         return f"check that the program reads {files}; then read its log, or restart it"
     if workload.self_reload:

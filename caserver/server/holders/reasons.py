@@ -76,7 +76,8 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
             "read the log of its agent, which says what is outdated, and correct check if that address presents another service or replica, or stop a former process "
             "that shares the port; otherwise read the log "
             "of the program, and correct its configuration or the command exec; or restart the program. "
-            "It must read the whole files of its agent, not copies. A program that reads roots only at its start needs exec_roots"
+            "It must read the whole files of its agent, not copies; with containers or PrivateTmp, check that both see the same "
+            "directory. A program that reads roots only at its start needs exec_roots"
         ),
     ),
     Obstacle.CHECK_FAILED: (

@@ -264,4 +264,4 @@ def test_another_cluster_is_named_before_any_advice_that_deletes_data(generation
     first, _, later = Membership(NAMES, generation, cluster_id=CLUSTER).check(foreign).partition("; only if")
 
     assert first.endswith("correct the `peer` addresses, and give each cluster its own cluster_secret")
-    assert ("empty its data_dir" in later) == generation.endswith("-restored")
+    assert ("move the files out of its data_dir" in later) == generation.endswith("-restored")
