@@ -61,7 +61,7 @@ def test_a_needless_import_on_one_server_is_undone_without_stopping_the_others(t
         assert imported(odd, [exported(odd)], "-survivor").returncode == 0
         cluster.start(odd)
 
-        cluster.wait_for_log("if none was intended, keep the side without one", leader)
+        cluster.wait_for_log("if it was a mistake, keep the other side", leader)
         wait_for("an answer", partial(odd.try_get, "/v1/status/live"))
         assert [bool(node.get("/v1/status/leader").json()) for node in (leader, odd)] == [True, False]
         cluster.stop(odd)
@@ -92,7 +92,7 @@ def test_old_disks_that_elect_a_leader_give_way_to_the_recovered_server(tmp_path
         cluster.start()
         cluster.wait_ready(*old)
 
-        cluster.wait_for_log("that was intended, even if only the other has a leader", kept)
+        cluster.wait_for_log("keep the side that got it, even if only the other has a leader", kept)
         for node in old:
             cluster.stop(node)
             node.wipe()

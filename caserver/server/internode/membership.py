@@ -29,13 +29,13 @@ _JUST_RESTORED = (
 )
 # Only the operator knows whose data counts: a restore begins the numbers anew, and servers with old disks elect a leader, too.
 _CHOOSE_DATA = (
-    "they differ in a `caserver recover import` or a restore, and you can keep the data of only one side. The other side loses "
-    "its changes, also rotations and revocations, so first save a backup of each side that has a leader. If operators have "
-    "changed only one side since then, keep that side. Otherwise keep the side with the latest import or restore that was "
-    "intended, even if only the other has a leader, and afterwards repeat the lost changes; if none was intended, keep the "
-    "side without one. Stop only the servers that you do not keep, and move the files out of their data_dir to a safe place. "
-    "Then start them with -rejoin if the kept side has a leader; otherwise import the same exports, or give -restore the same "
-    "file and ca_config, as on the kept side. If it has had neither, follow: caserver help lost-majority"
+    "they differ in a `caserver recover import` or a restore, and you can keep the data of only one side. Changes that only the "
+    "other side has are lost, also rotations and revocations: first save a backup of each side that has a leader, and "
+    "afterwards repeat those changes. If the latest import or restore was intended, keep the side that got it, even if only the "
+    "other has a leader; if it was a mistake, keep the other side. Stop only the servers that you do not keep, and move the files "
+    "out of their data_dir to a safe place. If the kept side has a leader, start them with -rejoin. If it has never had a leader "
+    "since its import or restore, import the same exports on them, or give -restore the same file and ca_config. "
+    "Otherwise follow: caserver help lost-majority"
 )
 FIRST_GENERATION = "0"  # later ones are made by `caserver recover import`: number and hash of the state
 HELLO_BYTES_MAX = 4096
