@@ -101,8 +101,6 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     problem, remedy = _words(finding)
     if finding.reason in {Reason.DENIED, Reason.NO_GRANT}:
         return _of_refused_service(finding, host, problem, remedy)
-    if is_dropped(finding, host):
-        return problem, _of_dropped_service(finding, host)
     if finding.reason == Reason.OTHER_TOKEN:
         same = dismissal.given("if that agent is the same and is listed as current")
         return problem, same.otherwise(remedy, "if it is another agent")
@@ -116,7 +114,8 @@ def is_dropped(finding: FullFinding, host: Host | None) -> bool:
     return host is None or has_service(host, finding.service)
 
 
-def _of_dropped_service(finding: FullFinding, host: Host | None) -> Remedy:
+def dropped_remedy(finding: FullFinding, host: Host | None) -> Remedy:
+    """Return the remedy for a service that no agent of its holder serves. It may take the service from the host."""
     serve = outside("let an agent serve it again").given(
         "if the program still runs and no other agent writes its files"
     )

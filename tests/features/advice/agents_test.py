@@ -279,6 +279,7 @@ async def test_a_service_that_another_agent_has_taken_over_warns_only_a_revocati
     await place.wait(60)
 
     assert "WARN" not in await place.run("caserver doctor")
+    assert "hosts update" not in await place.run("caserver holders -format=json")
     assert "may not reach these programs" in (await place.type(["revoke", "-dry-run", "-service=db"])).text
 
     await place.fleet.stop(other)
@@ -294,8 +295,13 @@ async def test_a_dropped_service_that_is_denied_needs_no_agent(place):
     assert not await warns_of_job(place)
 
 
-async def test_a_dropped_service_that_has_missed_a_rotation_keeps_its_warning(place):
-    await without_its_second_service(place)
+@pytest.mark.parametrize("is_taken_over", [False, True])
+async def test_a_dropped_service_that_has_missed_a_rotation_keeps_its_warning(place, is_taken_over):
+    """The other agent may serve another program, and the first program would then keep a withdrawn root."""
+    _, job = await without_its_second_service(place)
+    if is_taken_over:
+        job.configured = ("job",)
+        await place.fleet.sibling(job, "1")
     await place.run("caserver rotate -wait")
     await place.wait(60)
 

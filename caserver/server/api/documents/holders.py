@@ -18,7 +18,7 @@ from caserver.server.holders.findings import NAMED_MAX, Finding, FullFinding, Gr
 from caserver.server.holders.identity import short_id
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import FAILURES, Reason
-from caserver.server.holders.remedies import is_dropped, words_of
+from caserver.server.holders.remedies import dropped_remedy, is_dropped, words_of
 from caserver.server.holders.risks import Risk, reload_risks
 from caserver.server.node.survey import Survey
 from caserver.server.state.stored.acl import ACLState
@@ -90,10 +90,13 @@ class Straggler(Document, frozen=True):
     keeps_working: Annotated[bool, Meta(description="In Holders: it is behind, but no rotation waits for it.")] = False
 
     @classmethod
-    def of(cls, found: Finding, risk: Risk | None = None, host: Host | None = None) -> Straggler:
+    def of(
+        cls, found: Finding, risk: Risk | None = None, host: Host | None = None, *, lacks_agent: bool = False
+    ) -> Straggler:
         """Build the document."""
         found = found if isinstance(found, FullFinding) else FullFinding(**asdict(found))
         problem, remedy = words_of(found, host)
+        remedy = dropped_remedy(found, host) if lacks_agent else remedy
         return cls(
             found.service,
             found.holder,
@@ -124,6 +127,7 @@ class Straggler(Document, frozen=True):
             is_checked=found.reason in _SEEN_BY_CHECK,
             is_fetched_once=found.is_fetched_once,
             lacks_reload=found.lacks_reload,
+            lacks_agent=lacks_agent,
         )
 
     @classmethod
@@ -168,7 +172,7 @@ class HolderGroup(Document, frozen=True):
         for each in group.named:
             host = state.acl.host(each.host_id)
             lacks_agent = is_dropped(each, host) and each not in evidence.excused
-            named.append(replace(Straggler.of(each, risks.get(each), host), lacks_agent=lacks_agent))
+            named.append(Straggler.of(each, risks.get(each), host, lacks_agent=lacks_agent))
         return HolderGroup(group.total, group.vanished, tuple(named))
 
     @staticmethod
