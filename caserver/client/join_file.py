@@ -26,7 +26,7 @@ def _read[T](path: Path, parse: Callable[[str], T]) -> T:
     except Unreadable as exc:
         raise ClientError(exc.problem, exc.remedy) from exc
     except ValueError as exc:
-        remedy = 'save the whole line "Join:" of `caserver invite` there, without a line break'
+        remedy = 'copy the file of `caserver invite -out` unchanged, or save its whole line "Join:" there, without a line break'
         if isinstance(exc, InvalidMachineString):
             remedy = "save only the output of `caserver invite -method` there, without a line break"
         raise ClientError(f"{path} {exc}", remedy) from None

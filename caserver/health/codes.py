@@ -143,7 +143,7 @@ CODES = READY_CODES | {
         .otherwise(_SAME_PORT)
         .otherwise(
             outside(
-                "read the log of the leader; unless it is only overloaded, restart it, so that another server leads"
+                "read the log of the leader, and relieve its machine of any overload; otherwise restart it, so that another server leads"
             )
         ),
         grace=GRACE,
@@ -248,7 +248,7 @@ CODES = READY_CODES | {
     ),
     "PortClosed": Code(
         "A program with a `check` does not listen at that address.",
-        outside("start the program, or correct the address"),
+        outside("start the program, and let it listen at the address of its clients; check must name that address"),
         WARNING,
     ),
     "OtherProtocol": Code(

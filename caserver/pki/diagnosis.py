@@ -446,7 +446,8 @@ def check_connection(error: OSError, address: str) -> Check:
     if isinstance(error, socket.gaierror):
         problem, remedy = f"nobody knows the name in {address}", "correct the name, or repair DNS"
     elif isinstance(error, ConnectionRefusedError):
-        problem, remedy = f"nothing listens on {address}", "start the service, or correct the port"
+        problem = f"nothing listens on {address}"
+        remedy = "start the service, or correct the port, or let the service listen at this address"
     elif isinstance(error, TimeoutError):
         problem = f"{address} does not answer"
         remedy = "check the firewall, the service, and whether this is its port for TLS"

@@ -141,7 +141,10 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Reason.DENIED: ("its service is denied, so it gets no new leaf", outside("remove the service from its agent")),
     Reason.PORT_CLOSED: (
         "its files are written, but the port in check is closed",
-        outside("start the program, or correct that address"),
+        outside(
+            "start the program, and let it listen at the address of its clients; check must name that address. "
+            "If the program ends at each new leaf, correct exec"
+        ),
     ),
     Reason.OTHER_PROTOCOL: (
         "the program listens, but check has never got a TLS handshake from it",
