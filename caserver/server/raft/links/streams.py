@@ -553,7 +553,7 @@ def _sentence(exc: BaseException) -> str:
     if isinstance(exc, ssl.SSLError):
         return f"TLS failed ({exc.reason or exc})"
     if isinstance(exc, ConnectionResetError) and not str(exc):
-        return "it closed the connection during the handshake; read its log, compare cluster_secret, and check any proxy between you"
+        return "it closed the connection during the handshake: its log says why, or it holds another cluster_secret, or a proxy there reaches no server"
     if isinstance(exc, TimeoutError) and not str(exc):
         return "no answer in time"
     return str(exc) or type(exc).__name__
