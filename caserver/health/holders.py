@@ -146,10 +146,10 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 def _check_unserved(found: Holders) -> list[Check]:
     if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
         return []
-    text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots"
+    text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots, so after a revocation it may accept the stolen leaves"
     remedy = (
         "unless another agent now writes the files of such a program, let an agent serve it again, or stop the program; "
-        "this warning ends when the former leaf expires"
+        "in any case, this warning ends when the former leaf expires"
     )
     return [finding("HolderBehind", "holders", text, outside(remedy))]
 

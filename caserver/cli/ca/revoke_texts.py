@@ -30,7 +30,7 @@ from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import OPEN_CONNECTIONS, Note
 from caserver.common.text.quoting import first_few
-from caserver.health.holders import titles
+from caserver.health.holders import titles, unserved
 
 if TYPE_CHECKING:
     from caserver.common.answers.revocation import RevocationStatus
@@ -185,6 +185,11 @@ def _limits(report: RevocationStatus) -> list[str]:
         start = "Nothing" if found else "But nothing"
         found.append(
             f"{start} shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}."
+        )
+    if holders := unserved(report):
+        start = "An" if found else "But an"
+        found.append(
+            f"{start} agent has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}."
         )
     if lost := next((note for note in reversed(warnings_of(report)) if note.code is NoteCode.HOSTS_LOST), None):
         start = "The" if found else "But the"

@@ -327,3 +327,12 @@ async def test_a_dropped_service_that_no_command_can_end(place, is_host):
 
     (named,) = (each for each in (await fleet.survey())["Unverified"]["Named"] if each["Service"] == "job")
     assert (named["LacksAgent"], named["Commands"], "until its leaf expires" in named["Remedy"]) == (True, [], True)
+
+
+async def test_the_last_line_of_revoke_names_a_dropped_service(place):
+    await without_its_second_service(place)
+    await place.fleet.checked("thief", "shop")
+
+    result = " ".join((await place.run("caserver revoke -host=thief")).rpartition("Revoked:")[2].split())
+
+    assert "may accept the stolen leaves if they still run: job on host db-1" in result
