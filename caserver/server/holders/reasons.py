@@ -73,11 +73,10 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Obstacle.NOT_LOADED: (
         "the program at the address in check does not use the new files",
         outside(
-            "read the log of its agent, which says what is outdated, and correct check if that address presents another service or replica, or stop a former process "
-            "that shares the port; otherwise read the log "
-            "of the program, and correct its configuration or the command exec; or restart the program. "
-            "It must read the whole files of its agent, not copies; with containers or PrivateTmp, check that both see the same "
-            "directory. A program that reads roots only at its start needs exec_roots"
+            "read the log of its agent, and correct check if that address presents another service or replica, or stop a former "
+            "process on the port; otherwise read the log of the program, and correct its configuration or exec; or restart the "
+            "program. It must read its agent's whole files, not copies, in a directory that both see. If it reads roots only at "
+            "its start, set exec_roots"
         ),
     ),
     Obstacle.CHECK_FAILED: (
