@@ -93,13 +93,17 @@ class Probes:
     def look(self) -> None:
         world = self._world
         self._led_at = self._loop.wall if world.cluster.leader else self._led_at
+        self._note_failing()
+        for host in world.hosts:
+            if host.agent and host.agent.identities:
+                self._check_ended(host, world.witness.known[host])
+
+    def _note_failing(self) -> None:
+        world = self._world
         if not (world.link.fails and world.cluster.leader and world.witness.partner):
             self._failing = 0, inf
         elif self._failing[0] != world.cluster.term or self._failing[1] < world.witness.changed_at:
             self._failing = world.cluster.term, self._loop.lived
-        for host in world.hosts:
-            if host.agent and host.agent.identities:
-                self._check_ended(host, world.witness.known[host])
 
     def _check_ended(self, host: Host, known: Known) -> None:
         world, bundles = self._world, host.agent.identities.bundles
@@ -182,6 +186,7 @@ class Probes:
         world, failing = self._world, self._failing
         if world.cluster.leader and self._loop.lived > failing[1] + _REPORTED:
             found = world.operator.partner_problems("/v1/status/ready", world.cluster.leader.name)
+            self._note_failing()  # the request may have reached a server that has started since the last look
             is_hidden = failing == self._failing and all(each["Code"] != "PartnerBundleStale" for each in found)
             world.check("reported", is_hidden and f"the link has failed for a minute, but ready says {found}")
 
