@@ -125,7 +125,7 @@ def _tls_remedy(exc: ssl.SSLError) -> str:
     return (
         "name the CA that signed the server's certificate with -ca-file or CASERVER_CACERT; "
         f"{PRINT_CA}; "
-        "if you have named that CA, the certificate has another issuer: "
+        "if you have named that CA, "
         "use the port of the HTTPS API (ports.https), not one between the servers, and exempt the servers from any proxy that intercepts TLS"
     )
 
