@@ -9,6 +9,12 @@ servers:
   enabled: true
   # Another number also needs `caserver cluster add` or `caserver cluster remove`.
   replicas: 3
+  # Set it to true once the servers are ready. A server with an empty volume then joins the others, and never begins a new CA.
+  joinExisting: false
+  # Only during `caserver help restore`: a volume with the file backup.snap, such as {secret: {secretName: caserver-backup}}.
+  restoreFrom: {}
+  # An upgrade replaces only the pods from this number on; see `caserver help chart`.
+  updatePartition: 0
   # Kubernetes allows no later change of these two values.
   storage:
     size: 1Gi

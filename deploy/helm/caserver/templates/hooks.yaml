@@ -1,19 +1,4 @@
 {{- if .Values.servers.enabled }}
-{{- $isReady := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace "caserver") }}
-{{- if and $isReady (not (lookup "v1" "ConfigMap" .Release.Namespace "caserver-initialized")) }}
-# The CA exists, so a server with an empty volume must join the others, and never begin a new CA.
-# A hook belongs to no revision: neither a rollback nor an uninstall removes this ConfigMap.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: caserver-initialized
-  namespace: {{ .Release.Namespace | toJson }}
-  annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-data:
-  join_existing: "true"
-{{- end }}
----
 # A rollback renders no template. This Job stops a rollback to fewer servers, which could cost the cluster its majority.
 apiVersion: batch/v1
 kind: Job

@@ -48,16 +48,13 @@ rules:
 {{ include "caserver.binding" (list . "Role" $metadata) }}
 {{- end }}
 
-{{- /* By namespace: the names of its Secrets, and whether a check needs its pods. */}}
+{{- /* By namespace: the names of its Secrets, and whether a check needs its Services. */}}
 {{- $secrets := dict }}
 {{- $checked := dict }}
 {{- range $secret, $body := .Values.signer.secrets }}
 {{- $_ := set $secrets (dir $secret) (append (get $secrets (dir $secret) | default list) (base $secret)) }}
 {{- range $check := $body.check }}
-{{- $_ := set $checked (dir $secret) true }}
-{{- if contains "/" $check }}
-{{- $_ := set $checked (dir $check) true }}
-{{- end }}
+{{- $_ := set $checked (dir (contains "/" $check | ternary $check $secret)) true }}
 {{- end }}
 {{- end }}
 
@@ -68,6 +65,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{ toJson $metadata }}
 rules:
+  # See whether a pod can load its Secret.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list, watch]
   {{- with get $secrets $namespace }}
   - apiGroups: [""]
     resources: [secrets]
@@ -79,7 +80,7 @@ rules:
   {{- end }}
   {{- if hasKey $checked $namespace }}
   - apiGroups: [""]
-    resources: [pods, services]
+    resources: [services]
     verbs: [list, watch]
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]

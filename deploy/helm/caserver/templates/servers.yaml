@@ -13,6 +13,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without a partition, Kubernetes would give a deleted pod the former settings during a rollout.
+    rollingUpdate:
+      partition: {{ .Values.servers.updatePartition | default 0 }}
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -45,14 +48,26 @@ spec:
       containers:
         - name: server
           {{- include "caserver.image" . | nindent 10 }}
-          args: [agent, -config-dir=/etc/caserver/conf.d]
+          args:
+            - agent
+            - -config-dir=/etc/caserver/conf.d
+            {{- if .Values.servers.restoreFrom }}
+            - -restore=/etc/caserver/restore/backup.snap
+            {{- end }}
           env:
+            {{- if or .Values.servers.joinExisting .Values.servers.restoreFrom }}
+            - name: CASERVER_JOIN_EXISTING
+              value: "true"
+            {{- else }}
+            # Only a new CA gets the first management token.
             - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
               valueFrom:
                 secretKeyRef: {name: caserver-management, key: management.token}
+            # The chart of 0.5.0 has created this ConfigMap. Unlike a value, it takes effect without a rollout.
             - name: CASERVER_JOIN_EXISTING
               valueFrom:
                 configMapKeyRef: {name: caserver-initialized, key: join_existing, optional: true}
+            {{- end }}
           ports:
             - name: https
               containerPort: 8501
@@ -81,7 +96,15 @@ spec:
               mountPath: /etc/caserver/conf.d
             - name: cluster
               mountPath: /etc/caserver/cluster
+            {{- if .Values.servers.restoreFrom }}
+            - name: restore
+              mountPath: /etc/caserver/restore
+              readOnly: true
+            {{- end }}
       volumes:
+        {{- with .Values.servers.restoreFrom }}
+        - {{ merge (dict "name" "restore") . | toJson }}
+        {{- end }}
         - name: config
           downwardAPI:
             items:
