@@ -12,6 +12,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without a partition, Kubernetes would give a deleted pod the former settings during a rollout.
+    rollingUpdate:
+      partition: 0
   minReadySeconds: 10
   selector:
     matchLabels:
@@ -30,6 +33,16 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
+      # Prefer different zones. With a second spread constraint, the scheduler would ignore both for nodes without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app: caserver
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -45,6 +58,10 @@ spec:
             - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
               valueFrom:
                 secretKeyRef: {name: caserver-management, key: management.token}
+            # This optional ConfigMap overrides join_existing in servers.hcl. It takes effect without a rollout.
+            - name: CASERVER_JOIN_EXISTING
+              valueFrom:
+                configMapKeyRef: {name: caserver-initialized, key: join_existing, optional: true}
           ports:
             - name: https
               containerPort: 8501

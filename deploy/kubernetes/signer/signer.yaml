@@ -22,6 +22,16 @@ spec:
         fsGroup: 10001
         seccompProfile:
           type: RuntimeDefault
+      # Prefer different zones. With a second spread constraint, the scheduler would ignore both for nodes without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels:
+                    app: caserver-signer
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
