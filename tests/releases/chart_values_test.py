@@ -15,7 +15,8 @@ from tests.testkit.programs.helm import NEEDS_HELM, render
 VALUES = pytest.mark.parametrize(
     "file", sorted(FOLDER.glob("*/chart/*.json")), ids=lambda file: f"{file.parts[-3]}/{file.stem}"
 )
-_PLACEMENT = "nodeSelector", "tolerations", "affinity", "priorityClassName", "imagePullSecrets", "serviceAccountName"
+_PLACEMENT = "nodeSelector", "tolerations", "priorityClassName", "imagePullSecrets", "serviceAccountName"
+_LISTENERS = "bind_addr", "addresses", "metrics_addr"  # no value sets them
 # Kubernetes refuses a change of these members.
 _FIXED = {
     "StatefulSet": ("selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates"),
@@ -38,18 +39,23 @@ def fixed_part(manifest: dict[str, Any]) -> list[Any]:
     return [manifest.get("roleRef"), *(manifest["spec"].get(member) for member in _FIXED.get(manifest["kind"], ()))]
 
 
+def chosen_settings(text: str) -> dict[str, Any]:
+    return {key: value for key, value in json.loads(text).items() if key not in _LISTENERS}
+
+
 def chosen_part(manifest: dict[str, Any]) -> dict[str, Any]:
     """Return the members of an object that the values decide."""
     if manifest["kind"] == "ConfigMap":
-        return {name: json.loads(text) for name, text in manifest["data"].items() if name.endswith(".json")}
+        return {name: chosen_settings(text) for name, text in manifest["data"].items() if name.endswith(".json")}
     if not (pod := manifest.get("spec", {}).get("template")):
         return {}
     (container,) = pod["spec"]["containers"]
     annotations = pod["metadata"].get("annotations", {}).values()
     return {
         "replicas": manifest["spec"]["replicas"],
-        "settings": [json.loads(text) for text in annotations if text.startswith("{")],
+        "settings": [chosen_settings(text) for text in annotations if text.startswith("{")],
         "volumes": {volume["name"]: volume for volume in pod["spec"]["volumes"]},
+        "affinity": pod["spec"].get("affinity", {}),  # a later chart may add to it
         **{member: pod["spec"].get(member) for member in _PLACEMENT},
         **{member: container[member] for member in ("image", "imagePullPolicy", "resources")},
     }

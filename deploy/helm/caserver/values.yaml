@@ -1,4 +1,13 @@
 # `caserver help chart` explains these values. The chart creates no Secret: `caserver init -kubernetes` writes them.
+
+# Only for `condition: caserver.enabled` in a parent chart.
+enabled: true
+
+global: {}
+  # commonLabels: {team: security} # for all objects and pods
+  # commonAnnotations: {owner: security@example.com}
+  # openshift: true # OpenShift then assigns the user and group IDs
+
 image:
   repository: "" # required, such as registry.example.com/caserver
   tag: "" # the default is the version of the chart
@@ -32,6 +41,18 @@ servers:
   tolerations: []
   affinity: {}
   priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}
+  # For Vault, an HSM or backups. These three lists are as in a pod.
+  volumes: []
+  volumeMounts: []
+  extraEnv: []
+  serviceAccount:
+    create: false
+    name: "" # the default is caserver with create, and otherwise the default account of the namespace
+    annotations: {}
+  # The servers never call Kubernetes. Only a login to Vault may need the token.
+  automountServiceAccountToken: false
 
 # The signer runs if it has a Secret to keep, or a rule for pod certificates.
 signer:
@@ -66,3 +87,5 @@ signer:
   tolerations: []
   affinity: {}
   priorityClassName: ""
+  podLabels: {}
+  podAnnotations: {}

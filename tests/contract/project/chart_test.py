@@ -64,15 +64,15 @@ def pod_of(objects: dict[Any, Any], kind: str) -> dict[str, Any]:
 def without_differences(manifest: dict[str, Any]) -> dict[str, Any]:
     """Remove what only the chart has, and what Kustomize adds when it builds."""
     manifest = json.loads(json.dumps(manifest).replace("caserver-signer-caserver", "caserver-signer"))
-    manifest["metadata"].pop("namespace", None)
+    manifest["metadata"] = {"name": manifest["metadata"]["name"]}
+    manifest.get("spec", {}).pop("unhealthyPodEvictionPolicy", None)
     if pod := manifest.get("spec", {}).get("template"):
-        pod["metadata"].pop("annotations", None)
+        pod["metadata"] = pod["metadata"]["labels"]["app"]
         if manifest["kind"] == "StatefulSet":
             pod["spec"]["volumes"][0] = pod["spec"]["volumes"][0]["name"]  # the source of the settings
         (container,) = pod["spec"]["containers"]
         container["image"] = container["image"].removesuffix(f":{release()}")
         container.pop("imagePullPolicy", None)
-        container["env"] = [entry for entry in container.get("env", ()) if entry["name"] != "CASERVER_JOIN_EXISTING"]
     return manifest
 
 
@@ -80,16 +80,21 @@ def test_the_chart_has_the_objects_and_settings_of_the_kustomize_directories():
     objects = render({"signer": {"podCertificates": RULES}})
     files = (KUSTOMIZE / name for name in ("servers.yaml", "signer/rbac.yaml", "signer/signer.yaml"))
     released = [without_differences(manifest) for file in files for manifest in yaml.safe_load_all(file.read_text())]
-    rendered = [without_differences(found) for key, found in objects.items() if key[0] not in ("ConfigMap", "Job")]
+    rendered = [without_differences(found) for key, found in objects.items() if key[0] != "ConfigMap"]
 
     def order(manifest):
         return manifest["kind"], manifest["metadata"]["name"]
 
     assert sorted(rendered, key=order) == sorted(released, key=order)
     servers = document.read(KUSTOMIZE / "servers.hcl").values
+    servers |= {
+        "bind_addr": "::",
+        "addresses": servers["addresses"] | {"https": ":: 0.0.0.0"},
+    }  # only the chart has IPv6
     assert json.loads(settings_text(objects, "servers")) | {"join_existing": False} == servers
     signer = document.read(KUSTOMIZE / "signer/signer.hcl").values
-    assert json.loads(settings_text(objects, "signer")) == {**signer, "signer_name": "caserver.internal/mesh"}
+    signer |= {"signer_name": "caserver.internal/mesh", "metrics_addr": "*:8510"}
+    assert json.loads(settings_text(objects, "signer")) == signer
 
 
 @pytest.mark.parametrize("version", ["1.29", kubernetes_validate.latest_version()])
@@ -104,10 +109,10 @@ def test_kubernetes_knows_every_field_of_chart_and_example(version):
 def test_image_storage_and_scheduling_reach_the_pods():
     objects = render(EVERYTHING)
 
-    for kind in ("StatefulSet", "Deployment", "Job"):
+    for kind in ("StatefulSet", "Deployment"):
         pod = pod_of(objects, kind)["spec"]
         wanted = PLACEMENT | {"imagePullSecrets": [{"name": "registry"}]}
-        wanted |= {"affinity": None} if kind == "Job" else {}  # it must fit beside a server
+        del pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]  # the zones
         assert {name: pod.get(name) for name in wanted} == wanted
         assert pod["containers"][0]["image"] == "registry.example.com:5000/caserver:1.10"
     (claim,) = objects["StatefulSet", "caserver", "caserver"]["spec"]["volumeClaimTemplates"]
@@ -116,7 +121,7 @@ def test_image_storage_and_scheduling_reach_the_pods():
 
 
 def test_null_removes_a_value():
-    assert "affinity" not in pod_of(render({"servers": {"affinity": None}}), "StatefulSet")["spec"]
+    assert "tolerations" not in pod_of(render({"servers": {"tolerations": None}}), "StatefulSet")["spec"]
 
 
 def test_no_revision_owns_a_key_or_the_lease():

@@ -23,6 +23,48 @@ securityContext:
 {{- end }}
 {{- end }}
 
+{{/*
+Placement that prefers different nodes and zones. The argument is a list: the top context, the label `app`, and .Values.servers or .Values.signer.
+The zone is no second spread constraint: the scheduler would then ignore both constraints for nodes without a zone.
+*/}}
+{{- define "caserver.spreadPlacement" -}}
+{{- $selector := dict "matchLabels" (dict "app" (index . 1)) }}
+{{- $zones := dict "weight" 100 "podAffinityTerm" (dict "topologyKey" "topology.kubernetes.io/zone" "labelSelector" $selector) }}
+{{- $affinity := deepCopy ((last .).affinity | default dict) }}
+{{- $apart := $affinity.podAntiAffinity | default dict }}
+{{- $preferred := "preferredDuringSchedulingIgnoredDuringExecution" }}
+{{- $_ := set $affinity "podAntiAffinity" (set $apart $preferred (append (get $apart $preferred | default list) $zones)) }}
+{{- include "caserver.placement" (list (first .) (set (omit (last .) "affinity") "affinity" $affinity)) }}
+topologySpreadConstraints:
+  - maxSkew: 1
+    topologyKey: kubernetes.io/hostname
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector: {{ toJson $selector }}
+{{- end }}
+
+{{/* The members of a pod's securityContext that all pods share. OpenShift assigns the IDs itself, and refuses others. */}}
+{{- define "caserver.user" -}}
+{{- /* A parent chart shares `global`: Vault's chart has a boolean here, and Consul's chart a map. */}}
+{{- $openshift := (.Values.global).openshift }}
+{{- if kindIs "map" $openshift }}
+{{- $openshift = $openshift.enabled }}
+{{- end -}}
+runAsNonRoot: true
+{{- if not $openshift }}
+runAsUser: 10001
+runAsGroup: 10001
+fsGroup: 10001
+{{- end }}
+seccompProfile:
+  type: RuntimeDefault
+{{- end }}
+
+{{/* The service account of the servers; empty for the default account of the namespace. */}}
+{{- define "caserver.serviceAccount" -}}
+{{- $account := .Values.servers.serviceAccount | default dict }}
+{{- $account.name | default ($account.create | default false | ternary "caserver" "") }}
+{{- end }}
+
 {{/* Not empty if there is a rule for pod certificates. */}}
 {{- define "caserver.hasPodRules" -}}
 {{- if or .Values.signer.podCertificates.services .Values.signer.podCertificates.namespaces }}yes{{ end }}
@@ -33,7 +75,7 @@ securityContext:
 {{- if or .Values.signer.secrets (include "caserver.hasPodRules" .) }}yes{{ end }}
 {{- end }}
 
-{{/* The configuration of every server. Each one has the name of its pod. */}}
+{{/* The configuration of every server. Each one has the name of its pod. The addresses cover IPv4, and IPv6 if the kernel has it. */}}
 {{- define "caserver.serverSettings" -}}
 {{- $peers := dict }}
 {{- range $number := until (int .Values.servers.replicas) }}
@@ -43,8 +85,8 @@ securityContext:
   "data_dir" "/var/lib/caserver/data"
   "cluster_secret_file" "/etc/caserver/cluster/cluster_secret"
   "peer" $peers
-  "bind_addr" "0.0.0.0"
-  "addresses" (dict "http" "127.0.0.1" "https" "0.0.0.0")
+  "bind_addr" "::"
+  "addresses" (dict "http" "127.0.0.1" "https" ":: 0.0.0.0")
   "tls" (dict "auto" true)
   "acl" (dict "enabled" true "default_policy" "deny")
   "audit" (dict "file" "stdout")
@@ -59,7 +101,7 @@ securityContext:
 
 {{- define "caserver.signerSettings" -}}
 {{- $signer := .Values.signer }}
-{{- $settings := dict "servers" ($signer.servers | default (list "https://caserver:8501")) "metrics_addr" "0.0.0.0:8510" "log_json" true }}
+{{- $settings := dict "servers" ($signer.servers | default (list "https://caserver:8501")) "metrics_addr" "*:8510" "log_json" true }}
 {{- if $signer.caSecret }}
 {{- $_ := set $settings "ca_file" "/etc/caserver/https/ca.crt" }}
 {{- end }}

@@ -1,18 +1,22 @@
-{{- if .Values.servers.enabled }}
+{{- /*
+With a cluster, `lookup` always returns a list object. So only `helm template` omits the Job, and its output has no rollback.
+`kubectl apply` would run the Job at once, and would fail at the next upgrade, because a Job cannot change.
+*/}}
+{{- if and .Values.servers.enabled (lookup "v1" "Service" .Release.Namespace "") }}
+{{- $hook := dict
+  "helm.sh/hook" "pre-rollback"
+  "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded"
+  "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- $metadata := dict "name" "caserver-refuse-fewer-servers" "namespace" .Release.Namespace "annotations" $hook }}
 # A rollback renders no template. This Job stops a rollback to fewer servers, which could cost the cluster its majority.
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: caserver-refuse-fewer-servers
-  namespace: {{ .Release.Namespace | toJson }}
-  annotations:
-    helm.sh/hook: pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+metadata: {{ include "caserver.metadata" (list . "rollback-check" $metadata) }}
 spec:
   backoffLimit: 0
   ttlSecondsAfterFinished: 3600
   template:
+    metadata: {{ include "caserver.podMetadata" (list . "rollback-check" (dict) (dict)) }}
     spec:
       {{- /* With the anti-affinity of the servers, the Job would find no node beside them. */}}
       {{- $placement := set (deepCopy .Values.servers) "affinity" (pick (.Values.servers.affinity | default dict) "nodeAffinity") }}
@@ -20,10 +24,7 @@ spec:
       restartPolicy: Never
       automountServiceAccountToken: false
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        seccompProfile:
-          type: RuntimeDefault
+        {{- include "caserver.user" . | nindent 8 }}
       containers:
         - name: check
           {{- include "caserver.image" . | nindent 10 }}

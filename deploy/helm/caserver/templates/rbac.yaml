@@ -2,7 +2,7 @@
 {{- define "caserver.binding" -}}
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ index . 1 }}Binding
-metadata: {{ toJson (last .) }}
+metadata: {{ include "caserver.metadata" (list (first .) "signer" (last .)) }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: {{ index . 1 }}
@@ -19,9 +19,7 @@ subjects:
 {{- if include "caserver.hasSigner" . }}
 apiVersion: v1
 kind: ServiceAccount
-metadata:
-  name: caserver-signer
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "signer" "caserver-signer") }}
 {{- end }}
 
 {{- if .Values.signer.secrets }}
@@ -29,7 +27,7 @@ metadata:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{ toJson $metadata }}
+metadata: {{ include "caserver.metadata" (list $ "signer" $metadata) }}
 rules:
   # Elect the replica that keeps the Secrets. Kubernetes cannot limit `create` to a name.
   - apiGroups: [coordination.k8s.io]
@@ -63,7 +61,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
-metadata: {{ toJson $metadata }}
+metadata: {{ include "caserver.metadata" (list $ "signer" $metadata) }}
 rules:
   # See whether a pod can load its Secret.
   - apiGroups: [""]
@@ -95,8 +93,7 @@ rules:
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
-metadata:
-  name: {{ $name }}
+metadata: {{ include "caserver.metadata" (list . "signer" (dict "name" $name)) }}
 rules:
   # Answer the requests of kubelets, but only those for this signer.
   - apiGroups: [certificates.k8s.io]

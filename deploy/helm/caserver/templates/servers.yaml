@@ -1,10 +1,16 @@
 {{- if .Values.servers.enabled }}
+{{- $account := include "caserver.serviceAccount" . }}
+{{- if (.Values.servers.serviceAccount).create }}
+{{- $metadata := dict "name" $account "namespace" .Release.Namespace "annotations" .Values.servers.serviceAccount.annotations }}
+apiVersion: v1
+kind: ServiceAccount
+metadata: {{ include "caserver.metadata" (list . "server" $metadata) }}
+---
+{{- end }}
 # Kubernetes keeps the volumes when this object is deleted.
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: caserver
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "server" "caserver") }}
 spec:
   replicas: {{ .Values.servers.replicas }}
   serviceName: caserver-peers
@@ -21,30 +27,18 @@ spec:
     matchLabels:
       app: caserver
   template:
-    metadata:
-      labels:
-        app: caserver
-      annotations:
-        # With a ConfigMap, a wrong setting would also stop each former server that restarts.
-        caserver.internal/settings: {{ include "caserver.serverSettings" . | toJson }}
+    # The settings are an annotation. With a ConfigMap, a wrong setting would also stop each former server that restarts.
+    {{- $own := dict "labels" (dict "app" "caserver") "annotations" (dict "caserver.internal/settings" (include "caserver.serverSettings" .)) }}
+    metadata: {{ include "caserver.podMetadata" (list . "server" .Values.servers $own) }}
     spec:
-      {{- include "caserver.placement" (list . .Values.servers) | indent 6 }}
-      automountServiceAccountToken: false
+      {{- include "caserver.spreadPlacement" (list . "caserver" .Values.servers) | indent 6 }}
+      {{- with $account }}
+      serviceAccountName: {{ toJson . }}
+      {{- end }}
+      automountServiceAccountToken: {{ .Values.servers.automountServiceAccountToken | default false }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
+        {{- include "caserver.user" . | nindent 8 }}
         fsGroupChangePolicy: OnRootMismatch
-        seccompProfile:
-          type: RuntimeDefault
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app: caserver
       containers:
         - name: server
           {{- include "caserver.image" . | nindent 10 }}
@@ -67,6 +61,9 @@ spec:
             - name: CASERVER_JOIN_EXISTING
               valueFrom:
                 configMapKeyRef: {name: caserver-initialized, key: join_existing, optional: true}
+            {{- end }}
+            {{- range .Values.servers.extraEnv }}
+            - {{ toJson . }}
             {{- end }}
           ports:
             - name: https
@@ -101,6 +98,9 @@ spec:
               mountPath: /etc/caserver/restore
               readOnly: true
             {{- end }}
+            {{- range .Values.servers.volumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
       volumes:
         {{- with .Values.servers.restoreFrom }}
         - {{ merge (dict "name" "restore") . | toJson }}
@@ -115,6 +115,10 @@ spec:
           secret:
             secretName: caserver-cluster
             defaultMode: 0440
+        {{- range .Values.servers.volumes }}
+        - {{ toJson . }}
+        {{- end }}
+  # Kubernetes refuses every change here, even a further label.
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -130,9 +134,7 @@ spec:
 # Names of the pods, for the servers among themselves.
 apiVersion: v1
 kind: Service
-metadata:
-  name: caserver-peers
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "server" "caserver-peers") }}
 spec:
   clusterIP: None
   # They must find each other before any of them is ready.
@@ -148,9 +150,7 @@ spec:
 # For clients: any server that is ready.
 apiVersion: v1
 kind: Service
-metadata:
-  name: caserver
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "server" "caserver") }}
 spec:
   selector:
     app: caserver
@@ -161,9 +161,7 @@ spec:
 # The cluster works as long as most servers run.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: caserver
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "server" "caserver") }}
 spec:
   maxUnavailable: 1
   selector:
@@ -173,9 +171,7 @@ spec:
 # Everybody may use the API; only servers may connect to the ports for servers.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: caserver
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "server" "caserver") }}
 spec:
   podSelector:
     matchLabels:

@@ -3,46 +3,27 @@
 {{- $settings := include "caserver.signerSettings" . }}
 apiVersion: v1
 kind: ConfigMap
-metadata:
-  name: caserver-signer
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "signer" "caserver-signer") }}
 data:
   signer.json: {{ toJson $settings }}
 ---
 # The signer creates its Lease and the Secrets itself. If the chart owned them, an upgrade would erase the keys.
 apiVersion: apps/v1
 kind: Deployment
-metadata:
-  name: caserver-signer
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "signer" "caserver-signer") }}
 spec:
   replicas: {{ $signer.replicas }}
   selector:
     matchLabels:
       app: caserver-signer
   template:
-    metadata:
-      labels:
-        app: caserver-signer
-      annotations:
-        checksum/settings: {{ sha256sum $settings | toJson }}
+    {{- $own := dict "labels" (dict "app" "caserver-signer") "annotations" (dict "checksum/settings" (sha256sum $settings)) }}
+    metadata: {{ include "caserver.podMetadata" (list . "signer" $signer $own) }}
     spec:
-      {{- include "caserver.placement" (list . $signer) | indent 6 }}
+      {{- include "caserver.spreadPlacement" (list . "caserver-signer" $signer) | indent 6 }}
       serviceAccountName: caserver-signer
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        runAsGroup: 10001
-        fsGroup: 10001
-        seccompProfile:
-          type: RuntimeDefault
-      topologySpreadConstraints:
-        - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: ScheduleAnyway
-          labelSelector:
-            matchLabels:
-              app: caserver-signer
+        {{- include "caserver.user" . | nindent 8 }}
       containers:
         - name: signer
           {{- include "caserver.image" . | nindent 10 }}
@@ -97,11 +78,11 @@ spec:
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: caserver-signer
-  namespace: {{ .Release.Namespace | toJson }}
+metadata: {{ include "caserver.named" (list . "signer" "caserver-signer") }}
 spec:
   maxUnavailable: 1
+  # Otherwise signers that are all unready, as with a wrong token, would block each drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app: caserver-signer
