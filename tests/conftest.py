@@ -50,7 +50,7 @@ settings.register_profile(
 )
 settings.load_profile("steady")
 
-_OF_CLIENTS = re.compile(r"(CASERVER|CONSUL)_(HTTP_|CLIENT_|TLS_|CACERT|CAPATH)")
+_OF_CLIENTS = re.compile(r"(CASERVER|CONSUL)_(HTTP_|CLIENT_|TLS_|CACERT|CAPATH)|KUBERNETES_SERVICE_")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -15,7 +15,7 @@ from caserver.common.joining_again import end_shared_key
 from caserver.common.text.fields import go_duration
 from caserver.common.text.quoting import first_few
 from caserver.health.codes import finding, usual_remedy
-from caserver.health.facts import Condition, LoginRisk, ManagementToken
+from caserver.health.facts import Condition, EmptyStart, LoginRisk, ManagementToken
 from caserver.health.fault_checks import DATA_LOST
 from caserver.health.links import LinkFault, listed, repair_links
 from caserver.health.ready_codes import READY_CODES
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _UNSTABLE = "LinkUnstable"
+_NO_CHART = "without the chart"
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
 _WITH_COMMAND = {
@@ -304,6 +305,21 @@ def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condi
     unsaved += [condition.server for condition in conditions if not condition.writes_backups]
     if unsaved:
         yield f"{unsaved[0]} writes no automatic backups", outside("set snapshot.dir on every server, and reload them")
+    starts = {condition.empty_start for condition in conditions}
+    if EmptyStart.BACKUP in starts:
+        yield (
+            "pods with empty volumes would begin with the restored backup again, and forget all later changes",
+            outside(
+                "remove servers.restoreFrom from the values of the chart, keep servers.joinExisting true, and upgrade"
+            ).otherwise(outside("remove the flag -restore, and roll the change out"), _NO_CHART),
+        )
+    elif EmptyStart.NEW_CA in starts:
+        yield (
+            "a pod with an empty volume could not join, and pods that all have empty volumes would begin a new CA",
+            outside("set servers.joinExisting to true in the values of the chart, and upgrade").otherwise(
+                outside("set join_existing = true in servers.hcl, and roll the change out"), _NO_CHART
+            ),
+        )
 
 
 def check_hosts(status: HostsStatus, *, has_presence: bool = False) -> list[Check]:

@@ -344,7 +344,10 @@ CODES = READY_CODES | {
         WARNING,
     ),
     "NotForProduction": Code(
-        "The cluster lacks ACLs, HTTPS, automatic backups or a third server.", runbook("production"), WARNING
+        "The cluster lacks ACLs, HTTPS, automatic backups or a third server. Or its pods in Kubernetes could begin anew after "
+        "a loss of their volumes.",
+        runbook("production"),
+        WARNING,
     ),
     "NotChecked": Code("A part could not be checked.", run("doctor", to="try again"), WARNING),
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from enum import StrEnum
 from typing import TYPE_CHECKING, NamedTuple
 
 from caserver.health.faults import Fault
@@ -46,6 +47,14 @@ class SharedValue(NamedTuple):
     harm: str  # of a difference
 
 
+class EmptyStart(StrEnum):
+    """The start of a pod whose volume is lost. On a host, a person decides that; Kubernetes just starts the server."""
+
+    NEW_CA = "new CA"
+    BACKUP = "backup"
+    JOIN = "join"
+
+
 class Condition(NamedTuple):
     """One server by its own account, with the results of its trials."""
 
@@ -66,6 +75,7 @@ class Condition(NamedTuple):
     link_faults: tuple[LinkFault, ...] = ()  # release 0.5.0 tells none
     hosts_of_servers: tuple[tuple[str, str], ...] = ()  # name and host, as it tells them to hosts; the same
     unstable: tuple[str, ...] = ()  # peers whose links keep breaking; the same
+    empty_start: EmptyStart | None = None  # only in Kubernetes
 
 
 class ManagementToken(NamedTuple):

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from caserver.common.environment import Clock, Entropy, Workers, epoch_seconds
 from caserver.health.codes import is_in_ready
+from caserver.health.facts import EmptyStart
 from caserver.health.faults import Fault
 from caserver.pki.post_quantum.library import TLSLibrary, own_library
 from caserver.server.acl.gate import Gate, TokenHasher
@@ -118,6 +119,7 @@ def assemble(
     try_start: Callable[[], Awaitable[None]] | None = None,
     key_history: Callable[[], KeyHistory] = KeyHistory,
     renaming: Renaming | None = None,
+    empty_start: EmptyStart | None = None,
     trail: Trail | None = None,
     backup_disk: Workers | None = None,
     own_backups: OwnBackups | None = None,
@@ -254,6 +256,7 @@ def assemble(
         leader=lambda: leader,
         own_settings=lambda: OwnSettings(settings(), tokens.creates_initial, gate.mode),
         renaming=renaming,
+        empty_start=empty_start,
         try_start=try_start,
         of_server=lambda: (*health.own_faults(), *of_parts(named=True)),
         of_state=of_state,

@@ -24,6 +24,7 @@ from caserver.common.net.descriptors import NOT_WAITING, Shares, files_for, is_e
 from caserver.common.net.service_manager import notify, release_reloads
 from caserver.common.workers import DetachedWorkers, ThreadWorkers
 from caserver.errors import CaserverError, Corrupt, ReloadFailed
+from caserver.health.facts import EmptyStart
 from caserver.health.faults import Fault
 from caserver.remedies import runbook
 from caserver.server.api.serving.server import ApiServer
@@ -227,6 +228,7 @@ class _Agent:
             try_start=self._try_start,
             key_history=lambda: secrets.history,
             renaming=renaming,
+            empty_start=_empty_start(config, self._restore),
             trail=trail,
             backup_disk=DetachedWorkers(),
             own_backups=backups,
@@ -339,6 +341,15 @@ def _check_room(waiting: int, connections: int, listeners: int) -> None:
             f"only {connections} connections: restart the server with at least {files} open files "
             "(LimitNOFILE, or `ulimit -n`)"
         )
+
+
+def _empty_start(config: AgentConfig, restore: Path | None) -> EmptyStart | None:
+    """Return what this server would do after the loss of its volume; None unless it runs in a pod."""
+    if "KUBERNETES_SERVICE_HOST" not in os.environ:
+        return None
+    if restore is not None and not config.rejoin:
+        return EmptyStart.BACKUP
+    return EmptyStart.JOIN if config.join_existing or config.rejoin else EmptyStart.NEW_CA
 
 
 def _with_stored_ca(config: AgentConfig) -> AgentConfig:

@@ -11,7 +11,7 @@ from caserver.common.awaiting import wait_at_most, within
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.errors import CaserverError
 from caserver.health.codes import finding, is_in_ready, is_older, replaced_code
-from caserver.health.facts import Condition, SharedValue
+from caserver.health.facts import Condition, EmptyStart, SharedValue
 from caserver.health.faults import Fault
 from caserver.pki.checks import Severity
 from caserver.server.acl.permissions import Caller
@@ -46,6 +46,7 @@ class Conditions:
         leader: Callable[[], LeaderClient],
         own_settings: Callable[[], OwnSettings],
         renaming: Renaming | None,
+        empty_start: EmptyStart | None,
         try_start: Callable[[], Awaitable[None]] | None,
         of_server: Callable[[], Iterable[Fault]],
         of_state: Callable[[], Sequence[Fault]],
@@ -58,6 +59,7 @@ class Conditions:
         self._leader = leader
         self._own_settings = own_settings
         self._renaming = renaming
+        self._empty_start = empty_start
         self._try_start = try_start
         self._of_server = of_server
         self.of_state = of_state
@@ -92,6 +94,7 @@ class Conditions:
             link_faults=tuple(self._log.leadership.link_faults.values()),
             hosts_of_servers=self._hosts_of_servers(),
             unstable=self._log.leadership.unstable,
+            empty_start=self._empty_start,
         )
 
     def _hosts_of_servers(self) -> tuple[tuple[str, str], ...]:
