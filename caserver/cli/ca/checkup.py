@@ -161,4 +161,5 @@ def _refusal(failure: CommandFailed) -> Check:
     if is_unknown_token(failure.__cause__):
         restore = runbook("restore", to="bring the data back")
         remedy = remedy.otherwise(restore, "only if the token is right and the servers have started empty")
+        remedy = remedy.otherwise(runbook("lost-token"), "only if nobody has a management token")
     return Check("CA", str(failure), str(remedy))

@@ -333,7 +333,7 @@ class Members:
             raise Corrupt(
                 f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server. "
                 "If data_dir was changed or its disk is not mounted, correct the path or mount "
-                "the disk; if its disk was lost or replaced, start it with -rejoin. "
+                "the disk; if its disk was lost or replaced, start it with -rejoin, as in `caserver help lost-server`. "
                 "Only if most servers have lost their data, follow `caserver help lost-majority` instead"
                 + ("" if self.origin == FIRST_INDEX else _EARLIER_MIGRATION.format(peer))
             )
