@@ -20,6 +20,7 @@ _COMMAND = re.compile(
     r"^(\w*)[$#] (.*<<'END'\n(?s:.*?)\nEND|.*; do\n(?s:.*?)\n *done.*|(?:.*(?:\\|&&|\|)\n)*(?:.* '[\[{]\n[^']*'.*|.+))\n",
     re.MULTILINE,
 )
+_FOR_PODS = re.compile(r"^## In Kubernetes\n.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 _VARYING = {
     "UUID": r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}",
     "TIME": r"\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z| \+0000 UTC| UTC)?)?|(?<![:\w])\d\d:\d\d:\d\d(?![:\w])",
@@ -109,10 +110,16 @@ def compare(command: str, printed: str, *, varying: str = "") -> None:
         _compared.add((command.page, command, command.shown))
 
 
+def shown_steps(link: str) -> list[Typed]:
+    """Return the commands with a shown output. A whole page lacks its section for pods, which only a kubelet can run."""
+    text = section(link) if "#" in link else _FOR_PODS.sub("", page(link))
+    return [each for block in _typed(link, text) for each in block if each.shown]
+
+
 def all_compared(link: str) -> None:
     """Fail if this process has not compared each output that a page or section shows.
 
     ``contract/project/shown_output_test.py`` looks for calls of this function, so write the link as a literal.
     """
-    missing = [each for each in steps(link) if each.shown and (each.page, each, each.shown) not in _compared]
+    missing = [each for each in shown_steps(link) if (each.page, each, each.shown) not in _compared]
     assert not missing, f"{link}: the shown output of these commands was not compared: {missing}"

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.testkit.manual import DOCS, is_shown, steps
+from tests.testkit.manual import DOCS, is_shown, shown_steps, steps
 from tests.testkit.processes.cluster import ROOT
 
 LINKS = ["../../README.md", *(str(file.relative_to(DOCS)) for file in sorted(DOCS.rglob("*.md")))]
@@ -14,7 +14,7 @@ COMPARED = {link for file in COMPARING for link in re.findall(r'all_compared\("(
 
 @pytest.mark.parametrize("link", LINKS)
 def test_a_test_compares_each_shown_output(link):
-    covered = {(step, step.shown) for each in COMPARED if each.partition("#")[0] == link for step in steps(each)}
+    covered = {(step, step.shown) for each in COMPARED if each.partition("#")[0] == link for step in shown_steps(each)}
 
     assert [step for step in steps(link) if step.shown and (step, step.shown) not in covered] == []
 
