@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import NamedTuple
 
-from scripts.trials.kube import agents, chart, compose, machine, pods, secrets
+from scripts.trials.kube import agents, chart, compose, machine, pods, recovery, secrets
 from scripts.trials.kube.node import INTERRUPTS, Failed, Node, running
 
 
@@ -28,6 +28,10 @@ PARTS = {
     "chart": Part(
         "the chart through a lost volume, more and fewer servers, and the signer alone", chart.run, chart.end
     ),
+    "recovery": Part(
+        "the chart of 0.5.0 through its upgrade and each recovery, with Helm", recovery.with_helm, chart.end
+    ),
+    "template": Part("the same with only `helm template`, as in Argo CD", recovery.with_template, chart.end),
     "pods": Part("pod certificates and a joined host, through all changes", pods.run, pods.end),
     "agents": Part("the agent on each node, and in the pod", agents.run, pods.end),
     "upgrade": Part("from the files of release 0.2.0", agents.upgrade, pods.end),

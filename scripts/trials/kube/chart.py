@@ -8,19 +8,22 @@ import time
 from collections.abc import Sequence
 
 from scripts.trials.kube import servers
-from scripts.trials.kube.guide import CHANGES, await_answer, await_tunnel, blocks, commands, type_all
+from scripts.trials.kube.guide import await_answer, await_tunnel, commands, type_all
 from scripts.trials.kube.node import Failed, Node, require, wait
+from tests.testkit import manual
 from tests.testkit.manual import Typed, compare, section, steps
 
 HELM_GUIDE = "guides/kubernetes.md"
 CHART = "reference/chart.md"
+LOST_SERVER = "runbooks/lost-server.md"
+_VARYING = r"\b(?:web|stale)-[a-z0-9]+-[a-z0-9]{5}\b|\b(?:leader|follower)(?= +ok)|(?<=write )\d+|(?<=\()caserver-\d"
 _LOGS = "kubectl -n shop logs deployment/shop"
 
 
 def require_shown(step: Typed, printed: str) -> None:
     """Require that the manual shows the real output of a command."""
     try:
-        compare(step, printed, varying=r"\b(?:web|stale)-[a-z0-9]+-[a-z0-9]{5}\b")
+        compare(step, printed, varying=_VARYING)
     except AssertionError as exc:
         raise Failed(str(exc)) from exc
 
@@ -31,6 +34,12 @@ def type_steps(node: Node, typed: Sequence[Typed]) -> None:
         require_shown(step, type_all(node, [f"{step} 2>&1" if step.shown else step]))
 
 
+def first_steps() -> list[Typed]:
+    """Return the commands of the guide that lead from an image to pods with Secrets."""
+    headings = "start-the-servers", "open-a-tunnel", "give-pods-certificates"
+    return [step for heading in headings for step in steps(f"{HELM_GUIDE}#{heading}")]
+
+
 def start(node: Node) -> None:
     """Go from the image to pods with Secrets, in a Kubernetes without feature gates."""
     node.start_podman()
@@ -38,9 +47,7 @@ def start(node: Node) -> None:
     servers.build_image(node)
     servers.start_kubernetes(node, pod_certificates=False)
     began = time.monotonic()
-    type_steps(node, steps(f"{HELM_GUIDE}#start-the-servers"))
-    type_steps(node, steps(f"{HELM_GUIDE}#open-a-tunnel"))
-    type_steps(node, steps(f"{HELM_GUIDE}#give-pods-certificates"))
+    type_steps(node, first_steps())
     await_answer(node, _LOGS)
     for namespace in ("caserver", "shop"):
         servers.require_restricted(node, namespace)
@@ -72,7 +79,7 @@ def require_same_keys(node: Node, before: dict[str, str], change: str) -> None:
     node.say(f"{change} has kept the root and {len(before) - 1} keys")
 
 
-def _require_voters(node: Node, number: int) -> None:
+def require_voters(node: Node, number: int) -> None:
     peers = (
         'curl -fsS -H "X-Consul-Token: $(cat secrets/management.token)" 127.0.0.1:8500/v1/operator/raft/configuration'
     )
@@ -95,29 +102,30 @@ def _require_refused(node: Node, command: str, reason: str) -> None:
 
 
 def _lose_volume_after_rollback(node: Node) -> None:
-    """Return to the first revision, which is older than the CA. A server with an empty volume must still join."""
+    """Return to the first revision, which is older than the CA. `doctor` must warn, and the runbook must still work."""
     type_all(node, ["helm rollback caserver 1 -n caserver --wait"])
-    changes = blocks(section(f"{CHANGES}#add-remove-and-replace-servers"))
-    (lost,) = (block for block in changes if "data-caserver-1" in block[0])
-    type_all(node, lost)
-    _require_voters(node, 3)
+    await_tunnel(node)
+    require("servers.joinExisting" in node.attempt("caserver doctor").stdout, "doctor does not warn after the rollback")
+    allow, replace, _ = manual.blocks(f"{LOST_SERVER}#in-kubernetes")
+    type_steps(node, [*allow, *replace])
+    require_voters(node, 3)
     type_steps(node, steps(f"{CHART}#upgrade-and-roll-back")[:1])
 
 
 def _grow_and_shrink(node: Node) -> None:
     upgrade, rollback = steps(f"{CHART}#upgrade-and-roll-back")
     small = "resources: {requests: {cpu: 100m}}"  # so that five servers fit a node with two cores
-    node.edit("values.yaml", "signer:", f"servers: {{replicas: 5, {small}}}\nsigner:")
+    node.edit("values.yaml", "servers: {", f"servers: {{replicas: 5, {small}, ")
     *grow, shrink = steps(f"{CHART}#the-number-of-servers")
     type_steps(node, grow)
-    _require_voters(node, 5)
+    require_voters(node, 5)
     _require_refused(node, rollback, "lacks the server caserver-3")
     type_steps(node, [rollback])  # the second one ends the pending first one
     node.edit("values.yaml", "replicas: 5", "replicas: 3")
     _require_refused(node, upgrade, "caserver-3 has a volume")
     await_tunnel(node)
     type_steps(node, [shrink])
-    _require_voters(node, 3)
+    require_voters(node, 3)
 
 
 def _move_signer_out(node: Node) -> None:

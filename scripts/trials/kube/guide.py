@@ -43,6 +43,8 @@ def type_all(node: Node, typed: list[str], directory: str = ".") -> str:
         node.say(f"$ {command}".replace("\n", "\n        "))
         if command.startswith("export "):
             node.remember(node.run(f"cd {directory}; {command}; declare -p {command.split()[1].partition('=')[0]}"))
+        elif re.match(r"\w+\(\) \{", command):
+            node.remember(f"{command}\nexport -f {command.partition('(')[0]}")
         elif command.endswith(" &"):  # the tunnel; a user starts it again when its pod is replaced
             node.start("tunnel", f"while :; do {command.removesuffix(' &')}; sleep 1; done")
             await_tunnel(node)

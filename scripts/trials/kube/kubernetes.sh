@@ -81,7 +81,7 @@ daemon kubelet "$gates" --config=kubelet.yaml --kubeconfig=node.conf --node-ip=$
 daemon kube-proxy --kubeconfig=admin.conf --conntrack-max-per-core=0 --conntrack-tcp-timeout-{established,close-wait}=0
 daemon coredns
 
-for number in $(seq 10); do # empty volumes for the claims of the servers
+for number in $(seq 40); do # empty volumes for the claims of the servers
     mkdir -p "/var/volumes/$number"
     cat <<END
 ---

@@ -5,72 +5,23 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections import Counter
 from datetime import datetime
 
 from scripts.trials.kube import chart, servers
 from scripts.trials.kube.chart import CHART, HELM_GUIDE, require_shown, type_steps
 from scripts.trials.kube.guide import await_tunnel, type_all
 from scripts.trials.kube.node import Failed, Node, require, wait
+from scripts.trials.kube.traffic import WEB, Traffic, apply, example
 from tests.testkit.manual import Typed, all_compared, steps
 
-_CALLS = 20  # to each program after each change
 _CHANGE_SECONDS = 1200
 _STEPS = 3  # of a revocation: new leaves, new chains, and the withdrawal
 _WORK_SECONDS = 15
-_URLS = ("https://web.shop.svc:8443", "https://traefik.ingress.svc")
+_URLS = (WEB, "https://traefik.ingress.svc")
 _TRAEFIK_KINDS = (
     *("IngressRoute", "IngressRouteTCP", "IngressRouteUDP", "Middleware", "MiddlewareTCP"),
     *("ServersTransport", "ServersTransportTCP", "TLSOption", "TLSStore", "TraefikService"),
 )
-
-
-def _apply(node: Node, name: str, manifest: str) -> None:
-    (node.files / name).write_text(manifest)
-    node.run(f"kubectl apply -f /trial/{name}")
-
-
-def _example(node: Node, name: str, replacements: dict[str, str]) -> str:
-    """Return the Deployment in a file of the example, with some texts replaced."""
-    documents = (node.clone / "deploy/helm/example" / name).read_text().split("---\n")
-    (text,) = (document for document in documents if "kind: Deployment" in document)
-    for old, new in replacements.items():
-        require(old in text, f"{name} of the example does not contain {old}")
-        text = text.replace(old, new)
-    return text
-
-
-class Traffic:
-    """A copy of the example's shop, which calls nginx and Traefik through their Services all the time."""
-
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._judged = 0
-        self.total = 0
-        replacements = {
-            "  name: shop\n": "  name: caller\n",
-            "app: shop": "app: caller",
-            "sleep 5": "sleep 0.25",
-            "web answers %{http_code}": "%{url} %{http_code}",
-            _URLS[0]: " -o /dev/null ".join(_URLS),
-        }
-        _apply(node, "caller.yaml", _example(node, "shop.yaml", replacements))
-        servers.await_rollouts(node, "shop")
-
-    def _lines(self) -> list[str]:
-        return self._node.run("kubectl -n shop logs deployment/caller").split("\n")[:-1]
-
-    def require_unbroken(self, change: str) -> None:
-        """Wait for further calls, and require that none has failed since the last check."""
-        enough = len(self._lines()) + _CALLS * len(_URLS)
-        wait("more calls are made", lambda: len(self._lines()) >= enough)
-        lines = self._lines()
-        results = Counter(lines[self._judged :])
-        self._judged = len(lines)
-        self.total += results.total()
-        require(results.keys() == {f"{url} 200" for url in _URLS}, f"calls failed during {change}: {results}")
-        to_nginx, to_traefik = (results[f"{url} 200"] for url in _URLS)
-        self._node.say(f"{change}: {to_nginx} calls to nginx and {to_traefik} to Traefik, none failed")
 
 
 def _definition(kind: str) -> dict[str, object]:
@@ -91,7 +42,7 @@ def _definition(kind: str) -> dict[str, object]:
 
 
 def _add_traefik(node: Node) -> None:
-    _apply(node, "definitions.json", "\n".join(json.dumps(_definition(kind)) for kind in _TRAEFIK_KINDS))
+    apply(node, "definitions.json", "\n".join(json.dumps(_definition(kind)) for kind in _TRAEFIK_KINDS))
     node.run("kubectl wait --for=condition=Established crd --all; kubectl apply -f /opt/scripts/traefik.yaml")
     tokens = json.loads(node.run("caserver tokens -format=json"))
     (accessor,) = (token["AccessorID"] for token in tokens if token["Description"] == "signer")
@@ -220,7 +171,7 @@ def _add_stale_pod(node: Node) -> None:
         "labels:\n": "labels:\n        variant: stale\n",
         "            - name: tls\n              mountPath: /tls\n": mounts,
     }
-    _apply(node, "stale.yaml", _example(node, "web.yaml", replacements))
+    apply(node, "stale.yaml", example(node, "web.yaml", replacements))
     servers.await_rollouts(node, "shop")
 
 
@@ -284,15 +235,15 @@ def run(node: Node) -> None:
     _check(node)
     type_steps(node, steps(f"{HELM_GUIDE}#prepare-for-production"))
     _add_traefik(node)
-    traffic = Traffic(node)
+    traffic = Traffic(node, _URLS)
     traffic.require_unbroken("the start")
 
     rotate, *revoke = steps(f"{HELM_GUIDE}#rotate-and-revoke")
     upgrade, rollback = steps(f"{CHART}#upgrade-and-roll-back")
     _rotate(node, rotate)
     traffic.require_unbroken("the rotation")
-    settings = "servers: {settings: {snapshot: {retain: 24}}}\nsigner:\n  settings: {log_level: DEBUG}\n"
-    node.edit("values.yaml", "signer:\n", settings)
+    node.edit("values.yaml", "servers: {", "servers: {settings: {snapshot: {retain: 24}}, ")
+    node.edit("values.yaml", "signer:\n", "signer:\n  settings: {log_level: DEBUG}\n")
     _replace_all_pods(node, upgrade, "the upgrade")
     traffic.require_unbroken("the upgrade")
     await_tunnel(node)
