@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
+import yaml
 
-from tests.testkit.programs.helm import CHART, NEEDS_HELM, Refused, helm
-from tests.testkit.programs.kubernetes import APIServer, api_server, missing_programs
+from tests.testkit.programs.control_plane import NEEDS_CONTROL_PLANE, Release, control_plane
+from tests.testkit.programs.helm import CHART, Refused
+from tests.testkit.programs.kubernetes import APIServer
 
-pytestmark = [
-    pytest.mark.story,
-    NEEDS_HELM,
-    pytest.mark.skipif(bool(missing_programs()), reason=f"needs {missing_programs()}"),
-]
+pytestmark = [pytest.mark.story, NEEDS_CONTROL_PLANE]
 
 SECRETS = {
     "shop/web-tls": {"service": "web", "check": ["ingress/traefik:websecure"]},
@@ -23,48 +19,9 @@ SECRETS = {
 }
 
 
-class Release:
-    """The chart in a namespace of its own, which has the cluster secret."""
-
-    def __init__(self, api: APIServer, namespace: str) -> None:
-        self.api = api
-        self.namespace = namespace
-        self.core = f"/api/v1/namespaces/{namespace}"
-        self.servers = f"/apis/apps/v1/namespaces/{namespace}/statefulsets/caserver"
-        api.account(namespace, "default")
-        api.call("POST", f"{self.core}/secrets", {"metadata": {"name": "caserver-cluster"}})
-
-    def helm(self, *words: Any, values: dict[str, Any] | None = None) -> None:
-        helm(*words, f"--namespace={self.namespace}", values=values, kubeconfig=self.api.directory / "kubeconfig")
-
-    def apply(self, **values: Any) -> None:
-        self.helm("upgrade", "--install", "caserver", CHART, values=values)
-
-    def has(self, path: str) -> bool:
-        return self.api.send("GET", f"{self.core}/{path}").ok
-
-    def signer_may(self, verb: str, resource: str, place: str) -> bool:
-        """``resource`` is KIND[.GROUP], and ``place`` is [NAMESPACE][/NAME]."""
-        kind, _, group = resource.partition(".")
-        namespace, _, name = place.partition("/")
-        attributes = {"verb": verb, "resource": kind, "group": group, "namespace": namespace, "name": name}
-        spec = {"user": f"system:serviceaccount:{self.namespace}:caserver-signer", "resourceAttributes": attributes}
-        review = self.api.call("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", {"spec": spec})
-        return review["status"]["allowed"]
-
-
 @pytest.fixture(scope="module")
 def api(tmp_path_factory: pytest.TempPathFactory) -> Iterator[APIServer]:
-    with api_server(tmp_path_factory.mktemp("kubernetes")) as server:
-        kubeconfig = {
-            "current-context": "test",
-            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "admin"}}],
-            "clusters": [
-                {"name": "test", "cluster": {"server": server.url, "certificate-authority": str(server.ca_file)}}
-            ],
-            "users": [{"name": "admin", "user": {"token": "admin"}}],
-        }
-        (server.directory / "kubeconfig").write_text(json.dumps(kubeconfig))
+    with control_plane(tmp_path_factory.mktemp("kubernetes")) as server:
         for namespace in ("shop", "ingress", "jobs"):
             server.account(namespace, "default")
         yield server
@@ -80,6 +37,7 @@ def test_the_signer_has_rights_only_where_it_serves(api):
         ("get", "namespaces", "rights/rights"),
         *((verb, leases, "rights/caserver-signer") for verb in ("get", "update")),
         *((verb, "secrets", place) for verb in ("list", "watch", "create") for place in ("shop", "jobs")),
+        *((verb, "pods", "jobs") for verb in ("list", "watch")),
         *((verb, "secrets", place) for verb in ("get", "patch") for place in SECRETS),
         *(
             (verb, resource, place)
@@ -91,7 +49,8 @@ def test_the_signer_has_rights_only_where_it_serves(api):
     refused = [
         ("get", "secrets", "rights/caserver-cluster"),
         *(("list", "secrets", place) for place in ("", "rights", "ingress")),
-        *(("list", "pods", place) for place in ("", "jobs")),
+        *(("list", "pods", place) for place in ("", "rights")),
+        ("list", "services", "jobs"),
         *(("patch", "secrets", place) for place in ("shop/other", "shop/batch-tls")),
         ("delete", "secrets", "shop/web-tls"),
         ("update", leases, "rights/other"),
@@ -101,23 +60,46 @@ def test_the_signer_has_rights_only_where_it_serves(api):
     assert [request for request in allowed + refused if release.signer_may(*request)] == allowed
 
 
-def test_servers_join_for_ever_once_one_of_them_was_ready(api):
+def test_the_config_map_of_0_5_0_and_the_cluster_secret_outlive_the_release(api):
     release = Release(api, "joining")
-    marker = "configmaps/caserver-initialized"
+    marker = {"metadata": {"name": "caserver-initialized"}, "data": {"join_existing": "true"}}
+    api.call("POST", f"{release.core}/configmaps", marker)
     release.apply()
-    release.apply()
-    assert not release.has(marker), "servers that have not formed their cluster would wait for ever"
-
-    api.call("PATCH", f"{release.servers}/status", {"status": {"replicas": 3, "readyReplicas": 1}})
-    release.apply()
-    (server,) = api.call("GET", release.servers)["spec"]["template"]["spec"]["containers"]
-    source = server["env"][-1]["valueFrom"]["configMapKeyRef"]
-    assert api.call("GET", f"{release.core}/configmaps/{source['name']}")["data"][source["key"]] == "true"
+    release.apply(servers={"joinExisting": True})
 
     release.helm("rollback", "caserver", "1", "--no-hooks")  # the Job needs a kubelet
+    (server,) = api.call("GET", release.servers)["spec"]["template"]["spec"]["containers"]
+    source = server["env"][-1]["valueFrom"]["configMapKeyRef"]
     release.helm("uninstall", "caserver")
-    assert (release.has(marker), release.has("secrets/caserver-cluster")) == (True, True)
-    assert not release.has("services/caserver")
+
+    assert api.call("GET", f"{release.core}/configmaps/{source['name']}")["data"][source["key"]] == "true"
+    assert (release.has("secrets/caserver-cluster"), release.has("services/caserver")) == (True, False)
+
+
+@pytest.mark.parametrize("openshift", [False, True])
+def test_the_rollback_job_is_admitted_beside_the_servers_and_no_selector_finds_it(api, openshift):
+    release = Release(api, f"hook-{openshift}".lower())
+    apart = {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}}
+    common = {"commonLabels": {"app": "caserver", "team": "security"}, "openshift": openshift}
+    release.apply(servers={"affinity": apart, "nodeSelector": {"pool": "ca"}}, **{"global": common})
+
+    (job,) = yaml.safe_load_all(release.helm("get", "hooks", "caserver"))
+    pod = job["spec"]["template"]
+    api.call("POST", f"{release.core}/pods", pod | {"metadata": pod["metadata"] | {"name": "check"}})
+
+    assert job["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback"
+    assert (pod["spec"]["nodeSelector"], pod["spec"].get("affinity")) == ({"pool": "ca"}, None)
+    assert ("runAsUser" in pod["spec"]["securityContext"]) != openshift
+    assert (pod["metadata"]["labels"]["team"], release.pods()) == ("security", {})
+
+
+def test_the_output_of_helm_template_starts_no_job_and_can_be_applied_again(api):
+    release = Release(api, "applied")
+
+    for tag in ("one", "two"):
+        release.sync(image={"repository": "caserver", "tag": tag})
+
+    assert api.call("GET", "/apis/batch/v1/namespaces/applied/jobs")["items"] == []
 
 
 def test_fewer_servers_are_refused_while_a_further_one_has_a_volume(api):

@@ -258,6 +258,7 @@ def test_a_wrong_value_is_refused(values, said):
 
 def test_the_values_of_the_manual_give_settings_that_the_signer_takes(tmp_path):
     examples = re.findall(r"(?s)(?:```yaml|<<'END')\n(.+?)\n(?:```|END)", "".join(map(page, PAGES)))
+    examples = [example for example in examples if "signer:" in example]
 
     assert len(examples) == 3
     for example in examples:
