@@ -52,7 +52,11 @@ rules:
 {{- range $secret, $body := .Values.signer.secrets }}
 {{- $_ := set $secrets (dir $secret) (append (get $secrets (dir $secret) | default list) (base $secret)) }}
 {{- range $check := $body.check }}
-{{- $_ := set $checked (dir (contains "/" $check | ternary $check $secret)) true }}
+{{- /* The signer of 0.5.0 also watches the Services beside a Secret whose checks are all in other namespaces. */}}
+{{- $_ := set $checked (dir $secret) true }}
+{{- if contains "/" $check }}
+{{- $_ := set $checked (dir $check) true }}
+{{- end }}
 {{- end }}
 {{- end }}
 
