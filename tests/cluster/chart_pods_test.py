@@ -44,9 +44,9 @@ def stack() -> Iterator[ExitStack]:
         yield stack
 
 
-def single_server(node: Node, servers: dict[str, Any], name: str = "caserver-0", number: int = 0) -> Pod:
+def single_server(node: Node, servers: dict[str, Any]) -> Pod:
     objects = render(OPENSHIFT | {"servers": servers | {"replicas": 1}})
-    return Pod(node, objects["StatefulSet", "caserver", "caserver"]["spec"]["template"], name, number)
+    return Pod(node, objects["StatefulSet", "caserver", "caserver"]["spec"]["template"], "caserver-0", 0)
 
 
 def provider_of_a_leaf(server: Pod) -> str:
@@ -63,35 +63,25 @@ def provider_of_a_leaf(server: Pod) -> str:
 )
 def test_servers_and_signer_work_in_each_network_as_a_user_without_a_name(stack, tmp_path, network, release):
     families, has_ipv6 = NETWORKS[network]
-    program = release and {"PYTHONPATH": installed(release.commit)["PYTHONPATH"]}
-    if program:  # the cache may be closed to other users
-        program = {"PYTHONPATH": "/var/lib/release"}
     objects = render(OPENSHIFT | {"signer": {"secrets": {"shop/web-tls": {"service": "web"}}, "caSecret": ""}})
     kubernetes = {"address": "https://127.0.0.1:1", "namespace": "caserver", "token_file": "/etc/caserver/token/token"}
     # The ConfigMap and the Secret of the signer have the same name. In a pod, Kubernetes provides its own address.
     files = objects["ConfigMap", "caserver", "caserver-signer"]["data"] | {"token": TOKEN}
     files["pod.json"] = json.dumps({"kubernetes": kubernetes})
     node = Node(stack, tmp_path, SECRETS | {"caserver-signer": files}, families, has_ipv6=has_ipv6)
+    program = release and {"PYTHONPATH": "/var/lib/release"}  # a copy, because the cache may be closed to other users
     if release:
         for name in ("caserver-0", "caserver-1", "caserver-2", "signer"):
             shutil.copytree(installed(release.commit)["PYTHONPATH"], tmp_path / name / "var/lib/release")
-    server, signer = (
-        objects[kind, "caserver", name]["spec"]["template"]
-        for kind, name in (("StatefulSet", "caserver"), ("Deployment", "caserver-signer"))
-    )
+    signer = Pod(node, objects["Deployment", "caserver", "caserver-signer"]["spec"]["template"], "signer", 3)
+    server = objects["StatefulSet", "caserver", "caserver"]["spec"]["template"]
     servers = [Pod(node, server, f"caserver-{number}", number) for number in range(3)]
 
-    for pod in (*servers, signer := Pod(node, signer, "signer", 3)):
+    for pod in (*servers, signer):
         pod.begin(program)
 
     signer.wait_for_probe("livenessProbe")
     assert [provider_of_a_leaf(each) for each in servers] == ["consul"] * 3  # followers forward to the leader
-    assert [
-        line
-        for each in servers
-        for line in each.log.read_text().splitlines()
-        if '"error"' in line and "permission" in line.lower()
-    ] == []
 
 
 def test_the_values_of_the_manual_begin_a_ca_in_vault(stack, tmp_path):

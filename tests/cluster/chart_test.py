@@ -8,7 +8,7 @@ import pytest
 import yaml
 
 from tests.testkit.programs.control_plane import NEEDS_CONTROL_PLANE, Release, control_plane
-from tests.testkit.programs.helm import CHART, Refused
+from tests.testkit.programs.helm import Refused
 from tests.testkit.programs.kubernetes import APIServer
 
 pytestmark = [pytest.mark.story, NEEDS_CONTROL_PLANE]

@@ -13,13 +13,14 @@ import pytest
 
 from tests.testkit.manual import steps
 from tests.testkit.processes.cluster import ROOT, wait_for
+from tests.testkit.processes.other_releases import V0_5
 from tests.testkit.programs.control_plane import NEEDS_CONTROL_PLANE, Release, component, control_plane
 from tests.testkit.programs.helm import CHART
 from tests.testkit.programs.kubernetes import APIServer
 
 pytestmark = [pytest.mark.story, NEEDS_CONTROL_PLANE]
 
-FORMER = "badd11bf"  # 0.5.0
+FORMER = V0_5.commit
 CONTROLLERS = "--controllers=statefulset,deployment,replicaset,disruption"
 SERVERS = "caserver-0", "caserver-1", "caserver-2"
 
@@ -41,7 +42,10 @@ def controllers(api: APIServer) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def former_chart(tmp_path_factory: pytest.TempPathFactory) -> Path:
     archive = subprocess.run(
-        ["git", "archive", f"{FORMER}:deploy/helm/caserver"], cwd=ROOT, capture_output=True, check=False
+        ["git", "-c", f"safe.directory={ROOT}", "archive", f"{FORMER}:deploy/helm/caserver"],
+        cwd=ROOT,
+        capture_output=True,
+        check=False,
     )
     if archive.returncode != 0:
         pytest.skip(f"needs the commit {FORMER}")

@@ -99,6 +99,7 @@ seccompProfile:
 {{- toPrettyJson $settings }}
 {{- end }}
 
+{{/* To the resolver of glibc, the host "*" means all addresses of IPv4 and IPv6. "[::]" would exclude IPv4. */}}
 {{- define "caserver.signerSettings" -}}
 {{- $signer := .Values.signer }}
 {{- $settings := dict "servers" ($signer.servers | default (list "https://caserver:8501")) "metrics_addr" "*:8510" "log_json" true }}
