@@ -1,0 +1,96 @@
+"""Servers that Kubernetes restarts on empty volumes. ``scripts/kube`` does the same with the chart and a kubelet."""
+
+import json
+import shutil
+from functools import partial
+
+import pytest
+
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, run_cli, wait_for
+
+IN_POD = {"KUBERNETES_SERVICE_HOST": "127.0.0.1"}
+JOINS = {"CASERVER_JOIN_EXISTING": "true"}
+
+
+def cli(node, *words, token=MANAGEMENT):
+    return run_cli(*words, environ={"CASERVER_HTTP_ADDR": node.url, "CASERVER_HTTP_TOKEN": token})
+
+
+def values_to_change(node):
+    """Return the values of the chart in the remedies of a cluster whose servers have all told their condition."""
+
+    def settled():
+        checks = json.loads(cli(node, "status", "-format=json").stdout)["Checks"]
+        return checks if {check["Code"] for check in checks} <= {"", "NotForProduction"} else None
+
+    remedies = [check["Remedy"] for check in wait_for("all servers to answer", settled) if "volume" in check["Result"]]
+    return [remedy.split()[1] for remedy in remedies]
+
+
+def restart(cluster, *nodes, environ, flags=(), empty=False):
+    for node in nodes:
+        cluster.kill(node)
+        node.environ, node.extra = environ, [*flags]
+        if empty:
+            shutil.rmtree(node.data_dir)
+    cluster.start(*nodes)
+
+
+def next_step(node, words, token=MANAGEMENT):
+    said = cli(node, "status", token=token).stdout
+    return words in " ".join(said.partition("\nNext:")[2].split()) or None
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    settings = {"acl": ACL_SETTINGS, "performance": {"raft_multiplier": 2, "rpc_hold_timeout": "2s"}}
+    with Cluster(tmp_path, settings=settings) as cluster:
+        yield cluster.start_ready()
+
+
+def test_only_a_pod_that_could_begin_anew_causes_a_warning(cluster):
+    first, _, last = cluster
+    assert values_to_change(first) == []
+
+    for environ, flags, values in (
+        (IN_POD, (), ["servers.joinExisting"]),
+        (IN_POD | JOINS, ["-restore=backup.snap"], ["servers.restoreFrom"]),
+        (IN_POD, ["-restore=backup.snap", "-rejoin"], []),
+        (IN_POD | JOINS, (), []),
+    ):
+        restart(cluster, last, environ=environ, flags=flags)
+        cluster.wait_ready()
+
+        assert values_to_change(first) == values
+
+
+def test_the_state_of_one_survivor_outlasts_all_volumes(cluster, tmp_path):
+    survivor, *lost = cluster
+    backup, token_file = tmp_path / "backup.snap", tmp_path / "management.token"
+    token_file.write_text(MANAGEMENT)
+    assert cli(survivor, "tokens", "replace", f"-token-file={token_file}", token="").returncode == 0
+    token = token_file.read_text().strip()
+    root = survivor.get("/v1/connect/ca/roots?consistent").json()["ActiveRootID"]
+    assert next_step(survivor, "help lost-token")
+
+    restart(cluster, *lost, environ=IN_POD | JOINS, empty=True)
+    wait_for("the advice for a lost majority", partial(next_step, lost[0], "help lost-majority", token))
+    assert cli(survivor, "backup", "-stale", str(backup), token=token).returncode == 0
+
+    restart(cluster, *cluster, environ=IN_POD | JOINS, empty=True)
+    wait_for("the advice to restore", partial(next_step, survivor, "help restore", token))
+    assert cli(survivor, "tokens").returncode == 1
+
+    restart(cluster, *cluster, environ=IN_POD | JOINS, flags=[f"-restore={backup}"], empty=True)
+    cluster.wait_ready()
+    assert survivor.get("/v1/connect/ca/roots").json()["ActiveRootID"] == root
+    assert (cli(survivor, "tokens", token=token).returncode, cli(survivor, "tokens").returncode) == (0, 1)
+
+
+def test_a_server_that_may_not_join_names_its_runbook(cluster):
+    node = cluster.node("n2")
+
+    restart(cluster, node, environ=IN_POD, empty=True)
+
+    assert node.exit_code() == 1
+    assert "caserver help lost-server" in node.log
