@@ -34,6 +34,17 @@ def type_steps(node: Node, typed: Sequence[Typed]) -> None:
         require_shown(step, type_all(node, [f"{step} 2>&1" if step.shown else step]))
 
 
+def await_shown(node: Node, typed: Sequence[Typed], seconds: float = 120) -> None:
+    """Repeat commands until they print what the manual shows."""
+
+    def is_shown() -> bool:
+        for step in typed:
+            require_shown(step, node.run(f"{step} 2>&1"))
+        return True
+
+    wait(f"`{typed[-1]}` prints what the manual shows", is_shown, seconds)
+
+
 def first_steps() -> list[Typed]:
     """Return the commands of the guide that lead from an image to pods with Secrets."""
     headings = "start-the-servers", "open-a-tunnel", "give-pods-certificates"
@@ -80,6 +91,7 @@ def require_same_keys(node: Node, before: dict[str, str], change: str) -> None:
 
 
 def require_voters(node: Node, number: int) -> None:
+    """Wait until so many servers vote."""
     peers = (
         'curl -fsS -H "X-Consul-Token: $(cat secrets/management.token)" 127.0.0.1:8500/v1/operator/raft/configuration'
     )

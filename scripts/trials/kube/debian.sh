@@ -13,8 +13,12 @@ add() { DEBIAN_FRONTEND=noninteractive chroot "$root" apt-get install -qy --no-i
 
 save() { tar -cf "$1" --exclude=./var/{cache,lib}/apt --exclude=./usr/share/{doc,locale,man} -C "$root" .; }
 
-micromamba create -q -y -p "$root/opt/python" --relocate-prefix=/opt/python -c conda-forge python=3.15
+python() { rm -rf "$root/opt/python" && micromamba create -q -y -p "$root/opt/python" --relocate-prefix=/opt/python -c conda-forge "python=$1"; }
+
 ln -s /opt/python/bin/python{,3} "$root/usr/bin/"
+python 3.13
+save "$1/former.tar"
+python 3.15
 save "$1/slim.tar"
 add gcc libc6-dev
 save "$1/full.tar"

@@ -6,6 +6,7 @@ import fcntl
 import hashlib
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -37,7 +38,7 @@ class Unsuitable(Exception):
 class Downloads(NamedTuple):
     """Directories in the cache."""
 
-    debian: Path  # root/ is the file system of the node, slim.tar and full.tar those of the base images
+    debian: Path  # root/ is the file system of the node, the tar files those of the base images
     programs: Path
 
 
@@ -97,10 +98,12 @@ def _get_programs(path: Path) -> list[str]:
 def wheels(source: Path) -> Path:
     """Return a directory with the files that the lock files of a clone name, for the Python of the image."""
     locks = [source / "requirements.lock", source / "requirements-build.lock"]
-    command = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", "--python-version=3.15"]
+    python = re.findall(r"^FROM python:([\d.]+)", (source / "deploy/Dockerfile").read_text(), re.MULTILINE)[0]
+    command = [sys.executable, "-m", "pip", "download", "-q", "--no-deps", f"--python-version={python}"]
     command += [f"--platform=manylinux{each}_{platform.machine()}" for each in ("_2_34", "_2_28", "2014")]
     command += [f"--requirement={each}" for each in locks]
-    return _cached("wheels", "".join(each.read_text() for each in locks), lambda path: [*command, f"--dest={path}"])
+    content = python + "".join(each.read_text() for each in locks)
+    return _cached("wheels", content, lambda path: [*command, f"--dest={path}"])
 
 
 def download() -> Downloads:

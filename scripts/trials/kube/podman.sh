@@ -30,11 +30,15 @@ daemon registry docker-registry serve /etc/registry.yml
 
 # The base images of the Dockerfile: Debian 13 with Python 3.15. The pip of the full one finds the locked files without a network.
 podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' /opt/debian/slim.tar localhost/python:3.15-slim-trixie
-cp /opt/debian/full.tar /trial/base.tar
-tar -rf /trial/base.tar -C /trial wheels
-podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' --change 'ENV PIP_NO_INDEX=1' --change 'ENV PIP_FIND_LINKS=/wheels' \
-    /trial/base.tar localhost/python:3.15-trixie
-rm /trial/base.tar
+with_wheels() { # ARCHIVE TAG
+    cp "/opt/debian/$1" /trial/base.tar
+    tar -rf /trial/base.tar -C /trial wheels
+    podman import -q --change 'ENV PATH=/usr/sbin:/usr/bin' --change 'ENV PIP_NO_INDEX=1' --change 'ENV PIP_FIND_LINKS=/wheels' \
+        /trial/base.tar "localhost/python:$2"
+    rm /trial/base.tar
+}
+with_wheels full.tar 3.15-trixie
+[ ! -d /trial/former ] || with_wheels former.tar 3.13-slim-trixie # for the Dockerfile of a former release
 tar -c -C /usr/bin catatonit | podman import -q --change 'ENTRYPOINT ["/catatonit", "-P"]' - registry.example.com/pause:1
 podman push -q registry.example.com/pause:1
 

@@ -106,9 +106,12 @@ def _doctor(node: Node) -> str:
 
 
 def _await_all_passed(node: Node) -> None:
-    wait(
-        "doctor finds nothing", lambda: require("All checks have passed" in (said := _doctor(node)), said) or True, 240
-    )
+    def has_passed() -> bool:
+        said = _doctor(node)
+        require("All checks have passed" in said, said)
+        return True
+
+    wait("doctor finds nothing", has_passed, 240)
 
 
 def _await_next(node: Node, advice: str) -> None:
@@ -137,7 +140,7 @@ def _empty_volumes(node: Node, *numbers: int) -> None:
 
 def _await_healed(node: Node) -> None:
     chart.require_voters(node, 3)
-    wait("all servers are ok", lambda: type_steps(node, blocks(f"{LOST_SERVER}#in-kubernetes")[-1]) or True)
+    chart.await_shown(node, blocks(f"{LOST_SERVER}#in-kubernetes")[-1])
 
 
 def _lose_one_volume(node: Node) -> None:
@@ -199,7 +202,7 @@ def _lose_token(node: Node) -> None:
 def _change_secret(node: Node) -> None:
     prepare, learn, (use, look), drop = blocks("guides/change-secret.md#in-kubernetes")
     type_steps(node, [*prepare, *learn, use])
-    wait("the old key can be removed", lambda: type_steps(node, [look]) or True)
+    chart.await_shown(node, [look])
     type_steps(node, drop)
     await_tunnel(node)
 

@@ -220,19 +220,10 @@ def _reinstall(node: Node) -> None:
     chart.require_same_keys(node, before, "an uninstall and a new install")
 
 
-def _check(node: Node) -> None:
-    def passes() -> bool:
-        for step in steps(f"{HELM_GUIDE}#check"):
-            require_shown(step, node.run(step))
-        return True
-
-    wait("the check of the guide passes", passes, 180)
-
-
 def run(node: Node) -> None:
     """Type the guide, while a pod calls nginx and Traefik."""
     chart.start(node)
-    _check(node)
+    chart.await_shown(node, steps(f"{HELM_GUIDE}#check"), 180)
     type_steps(node, steps(f"{HELM_GUIDE}#prepare-for-production"))
     _add_traefik(node)
     traffic = Traffic(node, _URLS)
