@@ -107,6 +107,8 @@ spec:
               mountPath: /etc/caserver/conf.d
             - name: cluster
               mountPath: /etc/caserver/cluster
+            - name: restore
+              mountPath: /etc/caserver/restore
       volumes:
         - name: config
           configMap:
@@ -115,6 +117,11 @@ spec:
           secret:
             secretName: caserver-cluster
             defaultMode: 0440
+        # Only for `caserver help restore`.
+        - name: restore
+          secret:
+            secretName: caserver-backup
+            optional: true
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -109,6 +109,14 @@ def test_servers_of_an_existing_ca_join_and_get_no_first_token(servers):
     assert server_pod(**servers)["containers"][0]["env"] == [{"name": "CASERVER_JOIN_EXISTING", "value": "true"}]
 
 
+@pytest.mark.parametrize(("source", "partition"), [({}, 3), (BACKUP, 0)])
+def test_a_restore_reaches_all_pods_despite_a_partition(source, partition):
+    objects = render({"servers": {"updatePartition": 3, "restoreFrom": source}})
+
+    strategy = objects["StatefulSet", "caserver", "caserver"]["spec"]["updateStrategy"]
+    assert strategy["rollingUpdate"] == {"partition": partition}
+
+
 @pytest.mark.parametrize("enabled", [True, False])
 def test_a_parent_chart_turns_the_chart_on_and_off(tmp_path, enabled):
     shutil.copytree(CHART, tmp_path / "charts/caserver")

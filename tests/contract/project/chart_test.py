@@ -71,6 +71,8 @@ def without_differences(manifest: dict[str, Any]) -> dict[str, Any]:
         if manifest["kind"] == "StatefulSet":
             pod["spec"]["volumes"][0] = pod["spec"]["volumes"][0]["name"]  # the source of the settings
         (container,) = pod["spec"]["containers"]
+        for parent, key in (pod["spec"], "volumes"), (container, "volumeMounts"):  # the chart has servers.restoreFrom
+            parent[key] = [each for each in parent[key] if each == "config" or each["name"] != "restore"]
         container["image"] = container["image"].removesuffix(f":{release()}")
         container.pop("imagePullPolicy", None)
     return manifest

@@ -19,9 +19,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
-    # Without a partition, Kubernetes would give a deleted pod the former settings during a rollout.
+    # Without a partition, Kubernetes would give a deleted pod the former settings during a rollout. A restore needs all pods.
     rollingUpdate:
-      partition: {{ .Values.servers.updatePartition | default 0 }}
+      partition: {{ empty .Values.servers.restoreFrom | ternary .Values.servers.updatePartition 0 | default 0 }}
   minReadySeconds: 10
   selector:
     matchLabels:
