@@ -12,13 +12,15 @@ from scripts.trials.kube.guide import (
     CHANGES,
     GUIDE,
     await_answer,
+    await_tunnel,
     blocks,
     commands,
     type_all,
     type_section,
 )
 from scripts.trials.kube.node import Node, copy_commit, require, wait
-from tests.testkit.manual import page
+from tests.testkit import manual
+from tests.testkit.manual import page, section
 
 _LOGS = "kubectl logs deployment/shop"
 _AGENT = "kubectl -n caserver-workload logs daemonset/caserver-workload -c workload"
@@ -86,6 +88,18 @@ def _start_former_release(node: Node, former: Path) -> None:
     node.run("cp -a ../former/secrets .")
 
 
+def _restore(node: Node) -> None:
+    """Type the restore in Kubernetes, with its edit for kustomize in place of Helm."""
+    roots = "curl -fsS 127.0.0.1:8500/v1/connect/ca/roots | jq -e .ActiveRootID"
+    before = node.run(f"caserver backup backup.snap >&2; {roots}")
+    (*give, _), replace, *_ = manual.blocks("guides/restore.md#in-kubernetes")
+    (flag,) = re.findall(r"add `(-restore=\S+)`", section("guides/restore.md#in-kubernetes"))
+    node.edit("deploy/kubernetes/servers.yaml", "args: [agent, ", f"args: [agent, {flag}, ")
+    type_all(node, [*give, "kubectl apply -k deploy/kubernetes", *replace])
+    await_tunnel(node)
+    require(node.run(roots) == before, "the restore has not kept the root")
+
+
 def upgrade(node: Node) -> None:
     """Upgrade a deployment of release 0.2.0, and move its DaemonSet, while its services talk."""
     (commit,) = re.findall(r"\| 0\.2\.0, commit (\w+) \|", page("reference/releases.md"))
@@ -113,3 +127,4 @@ def upgrade(node: Node) -> None:
     failed = [each for each in lines if "Error" in each]  # the example of that release ends at a failed call
     require(node.run(pods) == before and not failed and lines[-1] == ANSWER, f"the services were disturbed: {lines}")
     node.say(f"{lines.count(ANSWER)} calls during the upgrade, the move and a rotation, none failed")
+    _restore(node)
