@@ -38,6 +38,7 @@ class Doubt(IntEnum):
 
     PORT_CLOSED = auto()
     OTHER_PROTOCOL = auto()  # a program listens, but no handshake has ever worked there
+    PODS_UNSEEN = auto()  # the signer may not list the pods of a Secret
     UNCHECKED = auto()  # it has files, and no check has ruled out a former root
     NONE = auto()
 
@@ -110,7 +111,7 @@ def effect_of(uses: Sequence[Use], history: History) -> Effect:
 
 
 def service_report(service: str, effect: Effect, expires_at: int) -> ServiceReport:
-    """Return an effect as a report, whose released form has five booleans for the proof.
+    """Return an effect as a report, whose released form has booleans for the proof.
 
     A single run confirms nothing. For example, a cron job with ``-once`` has reloaded nginx, but will miss the next change.
     """
@@ -130,6 +131,7 @@ def service_report(service: str, effect: Effect, expires_at: int) -> ServiceRepo
         unchecked=doubt is not Doubt.NONE,
         port_closed=doubt is Doubt.PORT_CLOSED,
         other_protocol=doubt is Doubt.OTHER_PROTOCOL,
+        pods_unseen=doubt is Doubt.PODS_UNSEEN,
     )
 
 

@@ -99,6 +99,7 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
         *_check_unseen(found, "OtherProtocol"),
         *_check_unseen(found, "OtherCAs"),
         *_check_unserved(found),
+        *_check_retired(found),
         *_check_dropped(found),
         *_check_unsure(found),
     ]
@@ -109,6 +110,8 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
 
 def _is_left_behind(holder: Straggler, now: datetime) -> bool:
     """Return whether a change has gone on without a holder that is out of contact, as after a skip."""
+    if holder.get("IsSecret"):  # no skip covers it, and it has a remedy of its own
+        return False
     is_broken = holder["BreaksAt"] is not None and datetime.fromisoformat(holder["BreaksAt"]) <= now + _SKEW
     return is_broken and holder.get("Presence") in {"away", "unknown"}
 
@@ -144,7 +147,7 @@ def unserved(found: Holders | RevocationStatus) -> list[Straggler]:
 
 
 def _check_unserved(found: Holders) -> list[Check]:
-    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"]]):
+    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"] and not holder.get("IsSecret")]):
         return []
     text = f"an agent has stopped serving {titles(behind)}, and has left it without the present roots, so after a revocation it may accept the stolen leaves"
     remedy = (
@@ -152,6 +155,13 @@ def _check_unserved(found: Holders) -> list[Check]:
         "in any case, this warning ends when the former leaf expires"
     )
     return [finding("HolderBehind", "holders", text, outside(remedy))]
+
+
+def _check_retired(found: Holders) -> list[Check]:
+    if not (behind := [holder for holder in unserved(found) if holder["IsBehind"] and holder.get("IsSecret")]):
+        return []
+    text = f"the signer no longer keeps {titles(behind)}, so a pod that still runs lacks the present roots, and may accept stolen leaves"
+    return [finding("HolderBehind", "holders", text, _remedy_for(behind[0]))]
 
 
 def _check_dropped(found: Holders) -> list[Check]:

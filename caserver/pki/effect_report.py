@@ -102,6 +102,7 @@ class ServiceReport(Struct, frozen=True, rename="pascal", omit_defaults=True):
     other_cas: Annotated[
         bool, Meta(description="The checked program asks its clients only for certificates of other CAs.")
     ] = field(default=False, name="OtherCAs")
+    pods_unseen: Annotated[bool, Meta(description="The signer may not list the pods of the Secret.")] = False
 
 
 class Report(Struct, frozen=True, rename="pascal", omit_defaults=True):

@@ -327,6 +327,31 @@ def test_the_signer_checks_each_endpoint_and_knows_the_other_pods(site, tmp_path
         wait_for("the Secret to be verified", lambda: site.holders()["Verified"] == 1 or None, poll=0.2)
 
 
+def test_the_signer_sees_a_keystore_without_check_and_works_without_that_right(site, tmp_path):
+    kubernetes = site.kubernetes
+    keytool = {"name": "keytool", "image": "none", "volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
+    pod = mounting_pod(kubernetes, BATCH, "java", initContainers=[keytool])
+    ended = {"terminated": {"exitCode": 0, "startedAt": "2020-01-01T00:00:00Z"}}
+    status = {"name": "keytool", "image": "none", "imageID": "", "ready": True, "restartCount": 0, "state": ended}
+    kubernetes.call("PATCH", f"{pod_path(pod)}/status", {"status": {"initContainerStatuses": [status]}})
+    with site.signer(tmp_path / "present") as signer:
+        assert "kubectl -n jobs rollout restart deployment/java" in site.finding(BATCH, "NotLoaded")["Remedy"]
+        assert "forbidden" not in signer.log
+
+    path = "/apis/rbac.authorization.k8s.io/v1/namespaces/jobs/roles/caserver-signer-caserver"
+    rules = kubernetes.call("GET", path)["rules"]
+    # Without a check, the chart of release 0.5.0 gives only these rights.
+    kubernetes.call("PATCH", path, {"rules": [rule for rule in rules if rule["resources"] == ["secrets"]]})
+    with site.signer(tmp_path / "former") as signer:
+        site.finding(BATCH, "PodsUnseen")
+        assert "list and watch pods" in site.cli("holders")
+        result = site.cli("revoke", "-service=batch", "-settle=1s")
+        assert "But the signer cannot see the pods" in result
+        assert len([line for line in signer.log.splitlines() if "forbidden" in line]) == 1
+    kubernetes.call("PATCH", path, {"rules": rules})
+    kubernetes.delete(pod)
+
+
 def test_a_missing_namespace_or_role_stops_no_other_secret(site, tmp_path):
     site.kubernetes.account("no-role", "default")
     site.kubernetes.send("DELETE", secret_path(WEB))
@@ -336,7 +361,7 @@ def test_a_missing_namespace_or_role_stops_no_other_secret(site, tmp_path):
         for title in LATE:
             line = logged(signer, "cannot watch secrets", f"namespace={title.partition('/')[0]}")
             assert "check that the namespace exists, and that the signer has its role" in line
-            assert "its namespace exists and has the signer's Role" in site.finding(title, "WriteFailed")["Remedy"]
+            assert "apply the chart again" in site.finding(title, "WriteFailed")["Remedy"]
 
         grant(site.kubernetes, LATE)
 
@@ -344,3 +369,9 @@ def test_a_missing_namespace_or_role_stops_no_other_secret(site, tmp_path):
         wait_for("the end of the failures", lambda: site.holders()["Failing"] == 0 or None, poll=0.2)
     for title in LATE:
         site.kubernetes.call("DELETE", secret_path(title))
+
+    with site.signer(tmp_path):
+        for title in LATE:
+            command = site.finding(title, "Removed")["Command"]
+            assert "Dismissed 1 holder:" in site.cli(*command.split()[1:])
+        assert "Removed" not in {holder["Reason"] for holder in site.holders()["Unverified"]["Named"]}

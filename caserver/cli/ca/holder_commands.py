@@ -112,7 +112,8 @@ COMMANDS = (
         words="holders dismiss",
         description="Declare that a holder no longer runs, with all its services. Then nothing waits for it or warns of it. A connected holder "
         "cannot be dismissed, and a holder that calls again counts again. Its leaf stays valid; for a stolen holder, use "
-        "`caserver revoke`.",
+        "`caserver revoke`. A Secret can be dismissed once its signer no longer keeps it; 'signer of NAME' means that signer "
+        "with all its Secrets.",
         example="caserver holders dismiss web-1",
         arguments=Kind.TEXT,
         flags=api_flags(

@@ -191,6 +191,11 @@ def _limits(report: RevocationStatus) -> list[str]:
         found.append(
             f"{start} agent has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}."
         )
+    if holders := [holder for holder in doubtful(report.get("Unverified")) if holder["Reason"] == "PodsUnseen"]:
+        start = "The" if found else "But the"
+        found.append(
+            f"{start} signer cannot see the pods of these Secrets, so one with an old copy may accept the stolen leaves: {titles(holders)}."
+        )
     if lost := next((note for note in reversed(warnings_of(report)) if note.code is NoteCode.HOSTS_LOST), None):
         start = "The" if found else "But the"
         found.append(

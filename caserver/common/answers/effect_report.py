@@ -38,6 +38,7 @@ class ServiceReport(TypedDict):
     Secret: NotRequired[SlowestSecret | None]
     SelfReload: NotRequired[bool | None]
     OtherCAs: NotRequired[bool | None]
+    PodsUnseen: NotRequired[bool | None]
 
 
 class SlowestSecret(TypedDict):

@@ -113,3 +113,4 @@ class Straggler(TypedDict):
     LacksReload: bool
     LacksAgent: bool
     KeepsWorking: bool
+    IsSecret: bool

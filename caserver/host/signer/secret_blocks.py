@@ -43,7 +43,7 @@ class SecretBlock(Struct, frozen=True):
     @property
     def pod_namespaces(self) -> set[str]:
         """The namespaces in which the signer looks for its pods."""
-        return {self.namespace, *(check.namespace for check in self.checks)} if self.checks else set()
+        return {self.namespace, *(check.namespace for check in self.checks)}
 
 
 def read_secret_blocks(top: Fields) -> tuple[SecretBlock, ...]:

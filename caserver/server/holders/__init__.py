@@ -31,6 +31,7 @@ skip            one revocation may go on without a process   in the state, until
 4. A call wins over an earlier dismissal, skip or shutdown (``exemptions``), also if only the state shows that call.
    Silence changes nothing but the presence. A call without a valid token (``unrecognized``) does not end a dismissal.
 5. The latest list of services wins over the earlier reports of its process. Without a list, nothing is removed.
+   A Secret that the list lacks becomes a process of its own, so that an operator can dismiss it without its signer.
 6. A cached leaf has one offline holder, "unknown holders", if its records are lost or its server does not answer. Any other
    leaf without a holder may belong to a pod. It makes the result unknown (``doubts``), and no skip gets past that. A loss of
    the records ends a skip or dismissal of unknown holders.

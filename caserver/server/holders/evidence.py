@@ -496,7 +496,7 @@ def _silence_of(process: Process) -> Reason:
 def _unverified(process: Process, report: Reported) -> Reason:
     if (secret := secret_of(report)) and secret.is_abandoned:
         return Reason.REMOVED
-    if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL, Note.OTHER_CAS}:
+    if note_of(report) in {Note.PORT_CLOSED, Note.OTHER_PROTOCOL, Note.OTHER_CAS, Note.PODS_UNSEEN}:
         return Reason(note_of(report))
     if not report.confirmed:
         return Reason.DELIVERED if note_of(report) == Note.SELF_RELOAD else Reason.WRITTEN

@@ -18,6 +18,7 @@ from caserver.server.state.stored.login import HOST_METHOD
 # The subject of a login may have any characters, so the text is read from its end. A name has no space. An address has
 # spaces only as "user UID" on a Unix socket, and as "ADDRESS of SERVER" on loopback.
 _PLACED = re.compile(r"(.*) (?:on ([^ ]+)|at ((?:user )?[^ ]*(?: of [^ ]+)?))", re.DOTALL)
+SIGNER_OF = "signer of "  # before the name or ID of a Secret, it names the signer with all its Secrets
 _MARK = "+"  # no holder begins with it
 _SHORT_ID = 8  # characters
 _CACHED = 1 << 15  # holders

@@ -31,6 +31,7 @@ class Reason(StrEnum):
     PORT_CLOSED = "PortClosed"
     OTHER_PROTOCOL = "OtherProtocol"
     OTHER_CAS = "OtherCAs"
+    PODS_UNSEEN = "PodsUnseen"
     REMOVED = "Removed"
     REPLACED = "Replaced"
     DELIVERED = "Delivered"
@@ -157,6 +158,13 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
         outside(
             "let the program verify its clients with roots.pem, and reload it; the log of its agent names those CAs"
         ).otherwise(outside("remove check"), "only if it must admit no mesh client"),
+    ),
+    Reason.PODS_UNSEEN: (
+        "the signer cannot see the pods of the Secret, so one of them may never load it",
+        outside(
+            "let the signer list and watch pods in that namespace, as the Roles of the present chart do; until then, after "
+            "each revocation, restart the pods that have the Secret with subPath, in a variable, or from an init container"
+        ),
     ),
     Reason.REMOVED: (
         "its agent no longer serves this service",

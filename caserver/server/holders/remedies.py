@@ -13,7 +13,7 @@ from caserver.pki.granted_names import is_address
 from caserver.remedies import Remedy, outside, run, wait
 from caserver.server.holders.deleted import has_service
 from caserver.server.holders.findings import FullFinding
-from caserver.server.holders.identity import UNKNOWN, Kind, read_holder, short_id
+from caserver.server.holders.identity import SIGNER_OF, UNKNOWN, Kind, read_holder, short_id
 from caserver.server.holders.pods import RESTARTED
 from caserver.server.holders.presence import Presence
 from caserver.server.holders.reasons import AWAIT, FAILURES, WORDS, Reason
@@ -29,19 +29,20 @@ _UNSEEN = (
 _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Obstacle.WRITE_FAILED: (
         "the signer cannot write the Secret",
-        (
-            f"check that its namespace exists and has the signer's Role, that the signer has created it, and that no other "
-            f"program changes it; {_LOG}"
-        ),
+        f"check that the signer has created the Secret, and that no other program changes it; {_LOG}",
     ),
     Obstacle.NOT_LOADED: (
         "{pod} has not loaded the Secret",
-        "mount it without subPath, and let the program reload it; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check",
+        (
+            "let the program reload it from a mount without subPath, because a variable or the copy of an init container never "
+            "changes; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check"
+        ),
     ),
     Obstacle.CHECK_FAILED: (
         "the signer cannot check {pod}",
         (
-            f"check that its node runs, that its port begins with TLS, that no NetworkPolicy blocks the signer, and the signer's Role; {_LOG}"
+            "check that the signer reaches Kubernetes and has its Role; with check, also that the node of the pod runs, that "
+            f"its port begins with TLS, and that no NetworkPolicy blocks the signer; {_LOG}"
         ),
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by the clock of the signer", "set the clock of its node right"),
@@ -86,6 +87,8 @@ _OF_UNKNOWN = (
     ),
 )
 
+WHOLE_SIGNER = "the signer and the pods of ALL its Secrets are"
+RETIRE = outside("remove the Secret from the values of the chart or the settings of the signer, and apply that")
 _FOR_GOOD = "only if the service has ended for good"  # a deleted host must join again
 
 
@@ -104,7 +107,29 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
     if finding.reason == Reason.OTHER_TOKEN:
         same = dismissal.given("if that agent is the same and is listed as current")
         return problem, same.otherwise(remedy, "if it is another agent")
+    if finding.is_secret:
+        remedy = _with_end_of_secret(finding, remedy, dismissal)
+        dismissal = dismiss_signer(finding.holder)
     return problem, _of_absence(finding, host, remedy, dismissal)
+
+
+def dismiss_signer(secret: str) -> Remedy:
+    """Return the command that dismisses the signer of the holder with this name, with all its Secrets."""
+    return run("holders dismiss", SIGNER_OF + short_id(secret, ""))
+
+
+def _with_end_of_secret(finding: FullFinding, remedy: Remedy, dismissal: Remedy) -> Remedy:
+    """Add the steps for a Secret that is gone. Its signer has no rights there any more, so only an operator can say so."""
+    if finding.reason == Reason.REMOVED and finding.presence != Presence.CONNECTED:
+        return remedy.then(dismissal)
+    if finding.reason != Obstacle.WRITE_FAILED:
+        return remedy
+    return (
+        RETIRE.then(dismissal)
+        .given("if its namespace was deleted")
+        .otherwise(outside("apply the chart again, because the signer's Role is gone"), "if it was created again")
+        .otherwise(remedy, "otherwise")
+    )
 
 
 def is_dropped(finding: FullFinding, host: Host | None) -> bool:
@@ -129,7 +154,7 @@ def dropped_remedy(finding: FullFinding, host: Host | None) -> Remedy:
 def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:
     """Return the remedy for a holder that is silent or out of contact; for any other, the given one."""
     # A dismissal concerns every service under that ID.
-    whole = "the pods of ALL Secrets of this signer are" if finding.is_secret else "the holder with all its services is"
+    whole = WHOLE_SIGNER if finding.is_secret else "the holder with all its services is"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
@@ -190,7 +215,8 @@ def _words(finding: FullFinding) -> tuple[str, Remedy]:
     problem, remedy = _of_secret(finding) or WORDS.get(finding.reason, WORDS[Reason.OTHER])
     if finding.reason in _ABSENT and finding.last_failure in FAILURES:  # its next start would fail in the same way
         failure, repair = _words(replace(finding, reason=finding.last_failure))
-        return f"{problem}; by its last report, {failure}", repair.then(remedy)
+        # The failure of a Secret does not keep its signer from starting, which then reports it again.
+        return f"{problem}; by its last report, {failure}", remedy if finding.is_secret else repair.then(remedy)
     return problem, remedy
 
 
@@ -237,7 +263,10 @@ def _of_secret(finding: FullFinding) -> tuple[str, Remedy] | None:
 
 
 def _restart(finding: FullFinding, pod: str) -> str:
-    """Return how to restart a pod. Any caller can name a pod, so no command deletes one."""
-    if not finding.pod or finding.workload.partition("/")[0] not in RESTARTED:
-        return f"restart {pod}"
+    """Return how to restart a pod with its init containers. Any caller can name a pod, so no command deletes one."""
+    kind = finding.workload.partition("/")[0]
+    if kind == "job":
+        return f"let {pod} finish, or delete it"
+    if not finding.pod or kind not in RESTARTED:
+        return f"replace {pod}"
     return f"run `kubectl -n {finding.pod.partition('/')[0]} rollout restart {finding.workload}`"

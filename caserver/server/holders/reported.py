@@ -105,6 +105,7 @@ class Note(StrEnum):
     PORT_CLOSED = "PortClosed"
     OTHER_PROTOCOL = "OtherProtocol"
     OTHER_CAS = "OtherCAs"
+    PODS_UNSEEN = "PodsUnseen"
     SHUTS_DOWN = "ShutsDown"
     NO_LEAF = "NoLeaf"  # the agent has no leaf for the service; ``not_after`` is the end of the report
     SELF_RELOAD = "SelfReload"  # the operator says that the program reads its files by itself; that is no check

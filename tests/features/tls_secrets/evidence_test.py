@@ -204,7 +204,7 @@ def test_skip_away_never_skips_a_secret_but_an_operator_can_dismiss_it():
         assert "check that the signer runs" in world.told[-1]
 
         world.may_harm = True
-        world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"secret {WEB} in prod")
+        world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"signer of secret {WEB} in prod")
         world.until(lambda: not world.is_revoking, 60)
 
     play(story)
@@ -263,7 +263,7 @@ def test_secrets_stay_holders_when_their_signer_gets_another_token():
         world.kubernetes.give_token(["web"])
         world.wait(60)
         # Both tokens have the name, and only the former one is away.
-        dismissed = world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"secret {WEB}").json()
+        dismissed = world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"signer of secret {WEB}").json()
         world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
 
         assert (dismissed["Total"], world.holders()["Verified"]) == (1, 1)

@@ -125,7 +125,7 @@ def test_a_dismissed_secret_does_not_return_when_its_token_is_deleted():
         world.begin(CHECKED, [])
         stop_signers(world)
         world.wait(60)
-        world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"secret {WEB}")
+        world.operator.call("PUT", "/v1/connect/ca/dismiss", name=f"signer of secret {WEB}")
 
         world.operator.call("DELETE", f"/v1/acl/token/{world.accessor}")
 

@@ -176,14 +176,16 @@ def test_an_edited_secret_gives_neither_a_withdrawn_root_nor_its_leaf_to_another
     play(unwatched(story))
 
 
-def test_a_forbidden_namespace_gets_one_clear_error_and_stops_no_other_secret():
+def test_a_forbidden_namespace_gets_one_clear_error_for_each_list_and_stops_no_other_secret():
     def story(world):
         world.api.forbidden.add("team")
         (pod,) = world.begin(SECRETS, [POD])
         world.wait(60)
 
-        (line,) = logged(world, "team")
-        assert 'forbidden in the namespace "team"; check that the namespace exists' in line
+        lines = logged(world, "team")
+        assert ['forbidden in the namespace "team"; check that the namespace exists' in line for line in lines] == [
+            True
+        ] * 2
         assert pod.loaded
         assert world.kubernetes.keeper.readings("secret_problem") == {WEB: False, DB: True}
         assert [signer.signer.is_ready() for signer in world.signers] == [True, True]
@@ -385,7 +387,7 @@ def test_watches_that_end_after_one_event_begin_once_a_second():
         world.api.expire_watches()
         world.wait(10)
 
-        assert 5 <= len(opened) <= 11
+        assert [5 <= opened.count(path) <= 11 for path in set(opened)] == [True, True]  # Secrets and pods
 
     play(story)
 

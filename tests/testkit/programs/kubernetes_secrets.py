@@ -54,8 +54,8 @@ def files_of(secret: Mapping[str, Any]) -> Files:
     return {name: base64.b64decode(value) for name, value in secret["data"].items()}
 
 
-def mounting_pod(kubernetes: APIServer, title: str, deployment: str) -> dict[str, Any]:
-    """Create a pod of a Deployment that mounts the Secret NAMESPACE/NAME."""
+def mounting_pod(kubernetes: APIServer, title: str, deployment: str, **members: object) -> dict[str, Any]:
+    """Create a pod of a Deployment that mounts the Secret NAMESPACE/NAME, with further members in its spec."""
     namespace, name = title.split("/")
     kubernetes.account(namespace, "default")
     owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": f"{deployment}-5d8f", "uid": "1"}
@@ -67,6 +67,7 @@ def mounting_pod(kubernetes: APIServer, title: str, deployment: str) -> dict[str
     spec = {
         "containers": [{"name": "main", "image": "none"}],
         "volumes": [{"name": "tls", "secret": {"secretName": name}}],
+        **members,
     }
 
     def create() -> Any:  # the caches of the admission may lack the account for a moment

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from math import inf
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from caserver.client.effect import Doubt
 from caserver.host.signer.api import RUNNING, decoded
 from caserver.host.signer.part import Dependencies
 from caserver.host.signer.rules import OBJECT_NAME
@@ -26,7 +28,7 @@ from caserver.host.signer.tls_secrets.objects import (
 
 _SERVICES = Resource("services")
 _SLICES = Resource("endpointslices", api="/apis/discovery.k8s.io/v1")
-_PODS = Resource("pods", RUNNING)
+_PODS = Resource("pods", RUNNING, pause=20.0)
 _FAMILIES = ("IPv4", "IPv6")  # in the order of preference; a name could lead anywhere
 
 
@@ -40,7 +42,7 @@ class Consumer(Struct, frozen=True):
     copied_at: float = inf  # the same; it keeps the Secret of that time until its restart
     address: tuple[str, int] | None = None  # at which it can be checked
     is_ready: bool = False
-    lacks_port: bool = False  # the Service or the port of a check does not exist
+    doubt: Doubt = Doubt.UNCHECKED  # graver if the port of a check does not exist, or if the list of pods is forbidden
 
 
 class _Pod(Struct, frozen=True):
@@ -55,29 +57,39 @@ class _Slice(Struct, frozen=True):
     endpoints: tuple[Endpoint, ...]
 
 
-class Namespace:
-    """The Services, endpoints and pods of one namespace."""
+class _Pods:
+    """The pods of one namespace."""
 
-    def __init__(self, dependencies: Dependencies, name: str, on_change: Callable[[], object]) -> None:
+    def __init__(self, dependencies: Dependencies, namespace: str, on_change: Callable[[], object]) -> None:
+        self._on_change = on_change
+        self._of_secret: dict[str, dict[str, Consumer]] | None = None  # None after a change
+        self.mirror = Mirror(dependencies, namespace, _PODS, read=_read_pod, on_change=self._changed)
+
+    def using(self, secret: str) -> Mapping[str, Consumer]:
+        """Return the pods whose volumes or variables name a Secret, by UID."""
+        if self._of_secret is None:
+            self._of_secret = defaultdict(dict)
+            for pod in self.mirror.objects.values():
+                for name, copied_at in pod.secrets.items():
+                    self._of_secret[name][pod.consumer.uid] = replace(pod.consumer, copied_at=copied_at)
+        return self._of_secret.get(secret, {})
+
+    def _changed(self, _name: str) -> None:
+        self._of_secret = None
+        self._on_change()
+
+
+class _Services:
+    """The Services and endpoints of one namespace."""
+
+    def __init__(self, dependencies: Dependencies, name: str, pods: _Pods, on_change: Callable[[], object]) -> None:
         self._name = name
         self._on_change = on_change
         self._services = Mirror(dependencies, name, _SERVICES, read=_read_ports, on_change=self._changed)
         self._slices = Mirror(dependencies, name, _SLICES, read=_read_slice, on_change=self._changed)
-        self._pods = Mirror(dependencies, name, _PODS, read=_read_pod, on_change=self._changed)
-        self.mirrors = self._services, self._slices, self._pods
-        self._is_indexed = False
-        self._of_service = defaultdict[str, list[_Slice]](list)
-        self._of_secret = defaultdict[str, list[Consumer]](list)
-
-    @property
-    def is_stale(self) -> bool:
-        """Whether there may be pods that the signer does not know."""
-        return any(mirror.is_stale for mirror in self.mirrors)
-
-    def mounting(self, secret: str) -> list[Consumer]:
-        """Return the pods whose volumes or variables name a Secret."""
-        self._index()
-        return self._of_secret.get(secret, [])
+        self._pods = pods.mirror
+        self.mirrors = self._services, self._slices
+        self._of_service: dict[str, list[_Slice]] | None = None  # None after a change
 
     def port_of(self, check: ServicePort) -> Port | None:
         """Return the port that a check means; None if the Service or the port does not exist."""
@@ -87,8 +99,7 @@ class Namespace:
     def endpoints(self, check: ServicePort) -> list[Consumer]:
         """Return the endpoints of a Service, whatever their state; at least one. A pod with two addresses counts once."""
         if (port := self.port_of(check)) is None:
-            return [Consumer(lacks_port=True)]
-        self._index()
+            return [Consumer(doubt=Doubt.PORT_CLOSED)]
         found = dict[object, Consumer]()
         for family in _FAMILIES:
             for consumer in self._addressed(check.name, family, port.name):
@@ -96,6 +107,10 @@ class Namespace:
         return [*found.values()] or [Consumer()]
 
     def _addressed(self, service: str, family: str, port_name: str) -> Iterator[Consumer]:
+        if self._of_service is None:
+            self._of_service = defaultdict(list)
+            for part in self._slices.objects.values():
+                self._of_service[part.service].append(part)
         for part in self._of_service.get(service, ()):
             number = next((port.port for port in part.ports if port.name == port_name), 0)
             for endpoint in part.endpoints if number and part.family == family else ():
@@ -112,32 +127,61 @@ class Namespace:
         return replace(consumer, address=(endpoint.addresses[0], port), is_ready=endpoint.conditions.ready)
 
     def _changed(self, _name: str) -> None:
-        self._is_indexed = False
+        self._of_service = None
         self._on_change()
 
-    def _index(self) -> None:
-        if self._is_indexed:
-            return
-        self._of_service.clear()
-        self._of_secret.clear()
-        for part in self._slices.objects.values():
-            self._of_service[part.service].append(part)
-        for pod in self._pods.objects.values():
-            for secret, copied_at in pod.secrets.items():
-                self._of_secret[secret].append(replace(pod.consumer, copied_at=copied_at))
-        self._is_indexed = True
 
+class Consumers:
+    """The programs of all Secrets. It needs the pods of each namespace, and Services only where a check names one."""
 
-def consumers_of(block: SecretBlock, namespaces: Mapping[str, Namespace]) -> list[Consumer]:
-    """Return all programs that a change must wait for; at least one.
+    def __init__(
+        self, dependencies: Dependencies, blocks: Sequence[SecretBlock], on_change: Callable[[str], object]
+    ) -> None:
+        """``on_change`` gets the name of a namespace."""
+        self._pods = {
+            name: _Pods(dependencies, name, partial(on_change, name))
+            for name in sorted({name for block in blocks for name in block.pod_namespaces})
+        }
+        self._services = {
+            name: _Services(dependencies, name, self._pods[name], partial(on_change, name))
+            for name in sorted({check.namespace for block in blocks for check in block.checks})
+        }
+        self.mirrors = [
+            *(pods.mirror for pods in self._pods.values()),
+            *(mirror for services in self._services.values() for mirror in services.mirrors),
+        ]
 
-    A pod that only calls others has no endpoint. If the check of the other pods spoke for it, a revocation would cut it off.
-    """
-    if not block.checks:
-        return [Consumer()]
-    found = [consumer for check in block.checks for consumer in namespaces[check.namespace].endpoints(check)]
-    checked = {consumer.uid for consumer in found}
-    return [*(pod for pod in namespaces[block.namespace].mounting(block.name) if pod.uid not in checked), *found]
+    def of(self, block: SecretBlock) -> list[Consumer]:
+        """Return all programs that a change must wait for; at least one.
+
+        A pod that only calls others has no endpoint. If the check of the other pods spoke for it, a revocation would cut it off.
+        Without a check, a program may also read the Secret through the API, as an ingress controller does.
+        """
+        if self._is_excused(block):
+            return [Consumer(doubt=Doubt.PODS_UNSEEN)]
+        using = self._pods[block.namespace].using(block.name)
+        endpoints = [
+            replace(endpoint, copied_at=using.get(endpoint.uid, endpoint).copied_at)
+            for check in block.checks
+            for endpoint in self._services[check.namespace].endpoints(check)
+        ]
+        checked = {endpoint.uid for endpoint in endpoints}
+        others = [pod for uid, pod in using.items() if uid not in checked]
+        return [*others, *endpoints] if block.checks else [Consumer(), *others]
+
+    def are_unknown(self, block: SecretBlock) -> bool:
+        """Return whether a list has failed, so that ``of`` may lack a pod that a change must wait for."""
+        of_pods = (self._pods[name].mirror for name in block.pod_namespaces)
+        of_checks = (mirror for check in block.checks for mirror in self._services[check.namespace].mirrors)
+        return not self._is_excused(block) and any(mirror.is_stale for mirror in (*of_pods, *of_checks))
+
+    def has_port(self, check: ServicePort) -> bool:
+        """Return whether the Service and the port of a check exist."""
+        return self._services[check.namespace].port_of(check) is not None
+
+    def _is_excused(self, block: SecretBlock) -> bool:
+        """The roles of release 0.5.0 allow a list of pods only for a check, and such an installation must keep working."""
+        return not block.checks and self._pods[block.namespace].mirror.is_forbidden
 
 
 def _read_ports(data: msgspec.Raw) -> tuple[Port, ...]:

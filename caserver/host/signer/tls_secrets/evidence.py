@@ -2,7 +2,8 @@
 
 A pod counts with what the ``check`` of the workload agent has seen. Otherwise it counts with the last version of the
 Secret that is older than ``secret_delay``, and is not verified. That concerns a pod without an endpoint, a closed port, and the
-roots of a program that asks for no client certificate.
+roots of a program that asks for no client certificate. Time does not help a pod with an old copy: only a check that
+verifies its roots gets past that.
 """
 
 from __future__ import annotations
@@ -15,7 +16,6 @@ import structlog
 from msgspec.structs import replace
 
 from caserver.client.effect import (
-    ONLY_WRITTEN,
     Chain,
     Doubt,
     Effect,
@@ -134,17 +134,19 @@ class Checks:
         place = SlowestSecret(self.writer.block.title, consumer.pod or None, consumer.workload or None)
         if (latest := self.writer.latest) is None:
             return _unknown(place)
-        if consumer.copied_at + _PRECISION < latest.roots_at:  # a renewal does not count: it may have only the roots
+        check = self._check_of(consumer)
+        check_decides = check and (check.is_first_look_due or check.proof.strength is Strength.VERIFIED)
+        # A renewal does not count: the copy may have only the roots.
+        if not check_decides and self._copy_dates_from(consumer) + _PRECISION < latest.roots_at:
             return _unknown(place, Obstacle.NOT_LOADED)
         is_new = consumer.created_at >= latest.written_at + _ARRIVAL
         chain, roots = _content(latest.given if is_new else self.writer.due_version())
-        check = self._check_of(consumer)
         if check is None or (is_new and check.is_first_look_due):
-            use = _written(place, chain, roots, is_closed=consumer.lacks_port)
+            use = _written(place, chain, roots, consumer.doubt)
         elif check.proof.doubt is Doubt.OTHER_PROTOCOL:  # a failure: an earlier signer may have had a handshake
             use = _unknown(place, Obstacle.CHECK_FAILED)
         elif check.proof.doubt is Doubt.PORT_CLOSED:  # that is usual while a pod starts or ends
-            use = _written(place, chain, roots, is_closed=consumer.is_ready)
+            use = _written(place, chain, roots, Doubt.PORT_CLOSED if consumer.is_ready else Doubt.UNCHECKED)
         else:
             use = _seen(place, check, roots)
         wanted_chain, wanted_roots = _content(latest.given)
@@ -156,6 +158,14 @@ class Checks:
             return use
         return replace(use, obstacle=Obstacle.LOADING, due_at=latest.due_at)
 
+    def _copy_dates_from(self, consumer: Consumer) -> float:
+        """Return a time whose version of the Secret a copy has at least; infinite without a copy.
+
+        A container that starts again copies from the volume of its pod, which may still lack a change.
+        """
+        lagging = consumer.copied_at - self._dependencies.settings.secret_delay
+        return min(consumer.copied_at, max(lagging, consumer.created_at, self.writer.created_at))
+
 
 def _content(given: Given | None) -> tuple[Chain | None, Roots | None]:
     return (given.leaf.chain, frozenset(given.bundle.roots)) if given else (None, None)
@@ -165,9 +175,8 @@ def _unknown(place: SlowestSecret, obstacle: Obstacle | None = None) -> SecretUs
     return SecretUse((None,), (None,), obstacle, place=place)
 
 
-def _written(place: SlowestSecret, chain: Chain | None, roots: Roots | None, *, is_closed: bool) -> SecretUse:
-    proof = Proof(Strength.WRITTEN, Doubt.PORT_CLOSED) if is_closed else ONLY_WRITTEN
-    return SecretUse((chain,), (roots,), proof=proof, place=place)
+def _written(place: SlowestSecret, chain: Chain | None, roots: Roots | None, doubt: Doubt) -> SecretUse:
+    return SecretUse((chain,), (roots,), proof=Proof(Strength.WRITTEN, doubt), place=place)
 
 
 def _seen(place: SlowestSecret, check: Check, due_roots: Roots | None) -> SecretUse:
@@ -187,7 +196,7 @@ def effect_of_secrets(uses: Sequence[SecretUse], history: History) -> Effect:
     is_pending = not is_failure(effect.obstacle) and any(use.is_pending for use in uses)
     slowest = max(uses, key=lambda use: (use.obstacle == effect.obstacle, *_urgency(use)))
     # The report names only one pod, so it must not blame that pod for the port of another.
-    proof = effect.proof if slowest.proof.doubt is Doubt.PORT_CLOSED else effect.proof.without_port()
+    proof = effect.proof if slowest.proof.doubt < Doubt.UNCHECKED else effect.proof.without_port()
     needs_pod = effect.obstacle or slowest.proof.strength < Strength.VERIFIED
     return replace(
         effect,
@@ -200,4 +209,4 @@ def effect_of_secrets(uses: Sequence[SecretUse], history: History) -> Effect:
 
 
 def _urgency(use: SecretUse) -> tuple[bool, ...]:
-    return use.place.is_abandoned, use.proof.doubt is Doubt.PORT_CLOSED, use.proof.strength < Strength.VERIFIED
+    return use.place.is_abandoned, use.proof.doubt < Doubt.UNCHECKED, use.proof.strength < Strength.VERIFIED

@@ -24,6 +24,7 @@ class Resource(Struct, frozen=True):
     name: str
     selectors: Mapping[str, str] = {}
     api: str = "/api/v1"
+    pause: float = 0.0  # further seconds after a forbidden list, if an installation may lack that right for good
 
 
 class Mirror[T](ListWatch):
@@ -46,6 +47,8 @@ class Mirror[T](ListWatch):
             dependencies, part, resource.selectors, f"{resource.api}/namespaces/{namespace}/{resource.name}"
         )
         self._read = read
+        self._pause = resource.pause
+        self._forbidden_until = -inf  # monotonic
         self._on_change = on_change
         self._lost_at = -inf  # monotonic; when the table was last current
         self.objects: dict[str, T] = {}  # by name
@@ -57,13 +60,25 @@ class Mirror[T](ListWatch):
         """Whether the table has not been current for longer than a usual retry takes."""
         return not self.is_current and self._dependencies.clock.monotonic() > self._lost_at + STALE_AFTER
 
+    @property
+    def is_forbidden(self) -> bool:
+        """Whether Kubernetes denies the list. Another failure ends that, if it outlasts a usual retry."""
+        return self._dependencies.clock.monotonic() < self._forbidden_until
+
     async def _list(self) -> None:
+        clock = self._dependencies.clock
+        if self._pause and self._forbidden_until == inf:
+            await clock.sleep(self._pause)
         try:
             await super()._list()
         except KubernetesError as exc:
             if exc.status == HTTPStatus.FORBIDDEN:
+                self._forbidden_until = inf
                 self.is_allowed.clear()
+            else:
+                self._forbidden_until = min(self._forbidden_until, clock.monotonic() + STALE_AFTER)
             raise
+        self._forbidden_until = -inf
         self.is_allowed.set()
 
     async def _follow(self) -> None:

@@ -110,6 +110,7 @@ class _Container(Shape, frozen=True):
     volume_mounts: tuple[_Mount, ...] = ()
     env: tuple[_Source, ...] = ()
     env_from: tuple[_Source, ...] = ()
+    restart_policy: str = ""  # Always makes an init container a sidecar
 
 
 class _PodSpec(Shape, frozen=True):
@@ -118,12 +119,20 @@ class _PodSpec(Shape, frozen=True):
     init_containers: tuple[_Container, ...] = ()
 
 
-class _Running(Shape, frozen=True):
+class _Run(Shape, frozen=True):
     started_at: datetime | None = None
+    exit_code: int = 0
 
 
 class _State(Shape, frozen=True):
-    running: _Running = _Running()
+    running: _Run | None = None
+    terminated: _Run | None = None
+
+    def read_at(self, *, prepares: bool) -> float:
+        """Return the start of the run whose files are in use. A container that will run again reads them again."""
+        has_result = prepares and self.terminated is not None and not self.terminated.exit_code
+        run = self.terminated if has_result else self.running
+        return run.started_at.timestamp() if run and run.started_at else inf
 
 
 class _ContainerStatus(Shape, frozen=True):
@@ -144,21 +153,28 @@ class PodWithSecrets(Owned, frozen=True):
 
     @property
     def secrets(self) -> dict[str, float]:
-        """The Secrets in its volumes and variables, each with the epoch seconds at which a running container has copied it.
+        """The Secrets in its volumes and variables, each with the epoch seconds of its oldest copy; infinite without one.
 
-        Kubernetes never updates a variable, or a file with subPath. Without such a copy, the time is infinite.
+        Kubernetes never updates a variable, or a file with subPath. An init container has passed on a copy, such as a Java
+        keystore, unless a container that keeps running has the whole volume.
         """
-        found = {name: inf for volume in self.spec.volumes for name in volume.secrets()}
+        spec = self.spec
         statuses = *self.status.container_statuses, *self.status.init_container_statuses
-        started = {status.name: status.state.running.started_at for status in statuses}
-        for container in (*self.spec.containers, *self.spec.init_containers):
-            at = started.get(container.name)
-            for name in self._copied_by(container):
-                found[name] = min(found.get(name, inf), at.timestamp() if at else inf)
+        states = {status.name: status.state for status in statuses}
+        preparing = [container for container in spec.init_containers if container.restart_policy != "Always"]
+        lasting = [container for container in (*spec.containers, *spec.init_containers) if container not in preparing]
+        followed = {name for container in lasting for name in self._mounted_by(container, in_part=False)}
+        found = {name: inf for volume in spec.volumes for name in volume.secrets()}
+        for container in (*lasting, *preparing):
+            prepares = container in preparing
+            copies = self._mounted_by(container, in_part=True)
+            copies.update(name for source in (*container.env, *container.env_from) for name in source.secrets())
+            if prepares:
+                copies = (copies | self._mounted_by(container, in_part=False)) - followed
+            copied_at = states.get(container.name, _State()).read_at(prepares=prepares)
+            found |= {name: min(found.get(name, inf), copied_at) for name in copies}
         return found
 
-    def _copied_by(self, container: _Container) -> Iterator[str]:
-        parts = {mount.name for mount in container.volume_mounts if mount.sub_path or mount.sub_path_expr}
-        volumes = (volume for volume in self.spec.volumes if volume.name in parts)
-        for source in (*volumes, *container.env, *container.env_from):
-            yield from source.secrets()
+    def _mounted_by(self, container: _Container, *, in_part: bool) -> set[str]:
+        mounts = {each.name for each in container.volume_mounts if bool(each.sub_path or each.sub_path_expr) == in_part}
+        return {name for volume in self.spec.volumes if volume.name in mounts for name in volume.secrets()}

@@ -28,7 +28,7 @@ from caserver.common.text.quoting import first_few
 from caserver.host.signer.api import decoded
 from caserver.host.signer.part import Dependencies, signer_servers
 from caserver.host.signer.secret_blocks import SecretBlock, ServicePort
-from caserver.host.signer.tls_secrets.consumers import Namespace, consumers_of
+from caserver.host.signer.tls_secrets.consumers import Consumers
 from caserver.host.signer.tls_secrets.content import LABEL, mark_of
 from caserver.host.signer.tls_secrets.evidence import Checks, SecretUse, effect_of_secrets
 from caserver.host.signer.tls_secrets.lease import Lease
@@ -83,17 +83,11 @@ class Tenure:
             self.writers[block.title] = writer = Writer(dependencies, block, lease, writes, on_change)
             checks = Checks(dependencies, writer, probe=probe, on_change=on_change, workers=lookers[block.namespace])
             self._of_service[block.service].append(checks)
-            for name in (block.namespace, *block.pod_namespaces):
+            for name in block.pod_namespaces:
                 self._readers[name].add(block.service)
         self._secrets = {name: self._mirror(name) for name in served}
-        self._namespaces = {
-            name: Namespace(dependencies, name, partial(self._note_namespace, name))
-            for name in sorted({name for block in blocks for name in block.pod_namespaces})
-        }
-        self._mirrors = [
-            *self._secrets.values(),
-            *(mirror for namespace in self._namespaces.values() for mirror in namespace.mirrors),
-        ]
+        self._consumers = Consumers(dependencies, blocks, self._note_namespace)
+        self._mirrors = [*self._secrets.values(), *self._consumers.mirrors]
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -199,7 +193,7 @@ class Tenure:
     async def _follow(self, feed: Feed, reporter: Reporter) -> None:
         """Pass each change of the feed to the writers, and each change of the pods to the reporter."""
         version = 0  # of the identities that the writers have
-        stale: list[bool] = []
+        stale: list[tuple[bool, bool]] = []
         contact_at = self._clock.monotonic()
         while True:
             self._changed.clear()
@@ -207,7 +201,7 @@ class Tenure:
                 self.has_answer = True
                 contact_at = self._clock.monotonic()
             self._lease.is_offered = self._clock.monotonic() > contact_at + _CUT_OFF
-            if stale != (stale := [mirror.is_stale for mirror in self._mirrors]):
+            if stale != (stale := [(mirror.is_stale, mirror.is_forbidden) for mirror in self._mirrors]):
                 self._outdated.update(self._of_service)
             identities = feed.identities
             if self.has_answer and identities.version > version:
@@ -241,10 +235,10 @@ class Tenure:
 
     def _uses(self, checks: Checks) -> Iterator[SecretUse]:
         block = checks.writer.block
-        checks.follow(consumers_of(block, self._namespaces))
-        has_unknown_pods = any(self._namespaces[name].is_stale for name in block.pod_namespaces)
+        checks.follow(self._consumers.of(block))
+        has_unknown_pods = self._consumers.are_unknown(block)
         for check in () if has_unknown_pods else block.checks:
-            if self._namespaces[check.namespace].port_of(check) is not None:
+            if self._consumers.has_port(check):
                 self._missing_ports.discard(check)
             elif check not in self._missing_ports:
                 self._missing_ports.add(check)

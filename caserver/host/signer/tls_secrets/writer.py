@@ -78,6 +78,12 @@ class Writer:
         """Whether another program keeps changing the Secret, so that its delay never ends."""
         return self.latest is not None and self.latest.repairs > 1 and self.latest.due_at > self._clock.monotonic()
 
+    @property
+    def created_at(self) -> float:
+        """The epoch seconds of Kubernetes at which the Secret was created; 0 while it is missing."""
+        created = self._stored.metadata.creation_timestamp if self._stored else None
+        return created.timestamp() if created else 0.0
+
     def due_version(self) -> Given | None:
         """Return the identity that each running pod should have by now; None if that is unknown."""
         now = self._clock.monotonic()

@@ -88,6 +88,7 @@ class Straggler(Document, frozen=True):
         bool, Meta(description="In Unverified: it is not behind, but no agent renews its leaf, although one could.")
     ] = False
     keeps_working: Annotated[bool, Meta(description="In Holders: it is behind, but no rotation waits for it.")] = False
+    is_secret: Annotated[bool, Meta(description="Whether it is a Secret of Kubernetes.")] = False
 
     @classmethod
     def of(
@@ -128,6 +129,7 @@ class Straggler(Document, frozen=True):
             is_fetched_once=found.is_fetched_once,
             lacks_reload=found.lacks_reload,
             lacks_agent=lacks_agent,
+            is_secret=found.is_secret,
         )
 
     @classmethod

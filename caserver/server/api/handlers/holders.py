@@ -194,6 +194,8 @@ async def dismiss(node: NodeView, call: Call) -> Reply:
     """Declare a holder gone for good, so that no change waits for it and no signal names it.
 
     ``?name=`` takes its ID, its name, or a part that only this holder has: a service, an account or an address.
+    The name or ID of a Secret counts only after its signer has stopped keeping it. With ``signer of`` before it, it means
+    the signer with all its Secrets.
     This concerns only its processes that are not connected, and lasts until they call again. Its leaves stay valid. The
     answer lists the holders that this request has dismissed.
     """
@@ -210,8 +212,11 @@ async def dismiss(node: NodeView, call: Call) -> Reply:
 
 
 def _name_for_id(survey: Survey, given: str) -> str:
-    """Return the name of the holder with this short ID, because a leader of release 0.5.0 knows no such IDs."""
+    """Return the name of the holder with this short ID, because a leader of release 0.5.0 knows no such IDs.
+
+    The ID of a Secret stays: that leader would dismiss all Secrets of its signer.
+    """
     evidence = survey.evidence
-    listed = (*evidence.away, *evidence.findings, *evidence.unverified)
+    listed = (each for each in (*evidence.away, *evidence.findings, *evidence.unverified) if not each.is_secret)
     names = {each.host_id or each.holder for each in listed if short_id(each.holder, each.host_id) == given}
     return names.pop() if len(names) == 1 else given

@@ -109,6 +109,7 @@ def _note(report: Report, entry: ServiceReport) -> str:
         Note.PORT_CLOSED: entry.port_closed,
         Note.OTHER_PROTOCOL: entry.other_protocol,
         Note.OTHER_CAS: entry.other_cas,
+        Note.PODS_UNSEEN: entry.pods_unseen,
         Note.VERIFIED: entry.verified,
         Note.SELF_RELOAD: entry.self_reload,
     }

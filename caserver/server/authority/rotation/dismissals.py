@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from caserver.common.environment import Clock, epoch_seconds
@@ -16,8 +16,9 @@ from caserver.server.holders.evidence import finding_of
 from caserver.server.holders.exemptions import exemption_of, out_of_contact
 from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
-from caserver.server.holders.identity import short_id
+from caserver.server.holders.identity import SIGNER_OF, Holder, short_id
 from caserver.server.holders.reasons import Reason
+from caserver.server.holders.remedies import RETIRE, WHOLE_SIGNER, dismiss_signer
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import DismissProcesses
@@ -55,10 +56,15 @@ class Dismissals:
             until = max(
                 max(holding.leaf.not_after, (process.report or holding.leaf).not_after) for holding, process in chosen
             )
-            title = "the vanished machines" if request.name is None else printable(meant[0][0].name[:_SHOWN_MAX])
+            title = "the vanished machines" if request.name is None else _audited(*meant[0])
             command = DismissProcesses(attempt.caller.request_id, epoch_seconds(self._clock), title, exemption, until)
             index = await attempt.commit_once(command)
         return HoldersDismissed(Group.of(in_order(findings.values())), index)
+
+
+def _audited(holding: Holding, process: Process) -> str:
+    is_signer = holding.holder.keeps_secrets and not process.retired
+    return (SIGNER_OF if is_signer else "") + printable(holding.name[:_SHOWN_MAX])
 
 
 def _vanished(census: Census) -> list[tuple[Holding, Process]]:
@@ -70,7 +76,10 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
     """Return the processes of one holder that are not connected; none if they are gone already."""
     shown = printable(name[:_SHOWN_MAX])
     present = [*census.holdings, *census.nameless]
-    meant = _meant(state, [*present, *census.gone], name)
+    known = [*present, *census.gone]
+    secrets = [holding for holding in known if holding.holder.keeps_secrets and name.startswith(SIGNER_OF)]
+    of_signer = _meant(state, secrets, name.removeprefix(SIGNER_OF))
+    meant = of_signer or _meant(state, known, name)
     if not meant:
         raise NotFound(f'no holder of a valid leaf is called "{shown}"').with_remedy(
             outside("give an ID that `caserver holders` shows")
@@ -80,6 +89,11 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
     ):  # each token of a signer shows its Secrets
         choices = sorted({f"{short_id(holding.name, holding.host_id)} for {_title(holding)}" for holding in meant})
         raise Conflict(f'"{shown}" fits several holders, so nothing has changed; give one ID: {first_few(choices)}')
+    holder = meant[0].holder
+    if holder.keeps_secrets:
+        if not (of_signer or name in _spellings(holder.text) | _parts(holder)):
+            return _retired(present, meant, shown)
+        meant = _kept_by_signer(known, meant)
     chosen = set(map(id, meant))
     found = [*out_of_contact(holding for holding in present if id(holding) in chosen)]
     if not found and chosen.isdisjoint(map(id, census.gone)):
@@ -87,6 +101,30 @@ def _named(state: CAState, census: Census, name: str) -> list[tuple[Holding, Pro
             f'"{shown}" is connected, or is a pod, so nothing has changed. Stop it, and repeat the command after a minute'
         )
     return found
+
+
+def _retired(present: Sequence[Holding], secrets: Sequence[Holding], shown: str) -> list[tuple[Holding, Process]]:
+    """Return the processes of a Secret that its signer no longer keeps.
+
+    Any other Secret shares the process of its signer. Its dismissal would end a revocation before the other Secrets have changed.
+    """
+    chosen = set(map(id, secrets))
+    left = [holding for holding in present if id(holding) in chosen]
+    found = [(holding, process) for holding, process in out_of_contact(left) if process.retired is Reason.REMOVED]
+    if left and not found:
+        remedy = RETIRE.first().otherwise(dismiss_signer(left[0].name), f"only if {WHOLE_SIGNER} gone for good")
+        raise Conflict(f'"{shown}" is a Secret that its signer still has, so nothing has changed').with_remedy(remedy)
+    return found
+
+
+def _kept_by_signer(known: Sequence[Holding], secrets: Sequence[Holding]) -> list[Holding]:
+    """Return the Secrets that the signer of these has not retired."""
+
+    def signers(holding: Holding, processes: Iterable[Process]) -> set[tuple[Holder, str]]:
+        return {(holding.holder, process.report.reporter if process.report else "") for process in processes}
+
+    wanted = {signer for holding in secrets for signer in signers(holding, holding.processes)}
+    return [holding for holding in known if not wanted.isdisjoint(signers(holding, holding.serving))]
 
 
 def _meant(state: CAState, holdings: Sequence[Holding], name: str) -> list[Holding]:
@@ -100,10 +138,13 @@ def _meant(state: CAState, holdings: Sequence[Holding], name: str) -> list[Holdi
         return name == short_id(holding.name, holding.host_id) or name in _spellings(_title(holding))
 
     def is_part(holding: Holding) -> bool:
-        holder = holding.holder
-        return name in {holding.service, holder.place, *_spellings(holder.account), *_spellings(holder.owner.text)}
+        return name == holding.service or name in _parts(holding.holder)
 
     return next(filter(None, ([*filter(fits, holdings)] for fits in (is_whole_name, is_printed, is_part))), [])
+
+
+def _parts(holder: Holder) -> set[str]:
+    return {holder.place, *_spellings(holder.account), *_spellings(holder.owner.text)}
 
 
 def _spellings(name: str) -> set[str]:

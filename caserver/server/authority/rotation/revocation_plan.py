@@ -60,6 +60,7 @@ _UNAWAITED = {
     Reason.PORT_CLOSED: "the port in check is closed, so nobody has seen the roots of these programs",
     Reason.OTHER_PROTOCOL: "check cannot speak the protocol of these programs, so nobody has seen their roots",
     Reason.OTHER_CAS: "these programs ask only for certificates of other CAs, so nobody has seen our roots there",
+    Reason.PODS_UNSEEN: "the signer may not list the pods of these Secrets; restart the pods that keep a copy",
 }
 
 

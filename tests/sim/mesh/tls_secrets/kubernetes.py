@@ -52,7 +52,8 @@ class Pod:
     deployment: str  # NAMESPACE/NAME
     secret: str
     service: str = ""  # of Kubernetes, in its namespace; empty if it only calls others
-    sync: tuple[float, float] | None = SYNC  # None: it has a subPath
+    sync: tuple[float, float] | None = SYNC  # None: it keeps a copy from its start
+    has_keystore: bool = False  # that copy comes from an init container, and not from subPath
     is_ready: bool = True
     is_open: bool = True  # its port
     is_blocked: bool = False  # by a NetworkPolicy
@@ -118,7 +119,10 @@ class Kubernetes:
         volumes = [{"name": "tls", "secret": {"secretName": secret}}] if namespace == pod.key[1] else []
         metadata = {"ownerReferences": [owner], "labels": {"pod-template-hash": "5d8f"}}
         mount = {"name": "tls", "mountPath": "/tls"} | ({} if pod.sync else {"subPath": "tls.crt"})
-        spec = {"volumes": volumes, "containers": [{"volumeMounts": [mount]}]}
+        spec = {"volumes": volumes, "containers": [{"name": "main", "volumeMounts": [mount]}]}
+        if pod.has_keystore:
+            keytool = {"name": "keytool", "volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
+            spec |= {"initContainers": [keytool], "containers": [{"name": "main"}]}
         self.api.put(pod.key, {"metadata": metadata, "spec": spec})
         self.pods.append(pod)
         self.publish(pod)
@@ -177,9 +181,16 @@ class Kubernetes:
             self._world.note(f"{pod.title} loads {pod.loaded}")
         pod.visit_at = self._world.loop.lived + self._chance.uniform(*pod.sync) if pod.sync else float("inf")
         if is_start:
-            running = {"state": {"running": {"startedAt": stamp(self._world.loop.wall)}}}
-            self.api.patch(pod.key, {"status": {"containerStatuses": [running]}})
+            if pod.has_keystore:
+                ended = {"terminated": {"exitCode": 0, "startedAt": stamp(self._world.loop.wall)}}
+                self.api.patch(pod.key, {"status": {"initContainerStatuses": [{"name": "keytool", "state": ended}]}})
+            self.start_container(pod)
             self.publish(pod)
+
+    def start_container(self, pod: Pod) -> None:
+        """Start the program of a pod, also after a crash. It gets the files that its volume has."""
+        running = {"name": "main", "state": {"running": {"startedAt": stamp(self._world.loop.wall)}}}
+        self.api.patch(pod.key, {"status": {"containerStatuses": [running]}})
 
 
 class _Probe:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from tests.sim.mesh.clocks import DAY
 from tests.sim.mesh.plan import Episode, Plan
-from tests.sim.mesh.tls_secrets.kubernetes import LEASE, SignerPod, key_of
+from tests.sim.mesh.tls_secrets.kubernetes import LEASE, Pod, SignerPod, key_of
 
 if TYPE_CHECKING:
     from tests.sim.mesh.tls_secrets.world import SecretWorld
@@ -139,6 +139,16 @@ def kubelet_hangs(world: SecretWorld) -> Iterator[None]:
     pod.visit_at = 0.0
 
 
+def pod_keeps_copy(world: SecretWorld) -> Iterator[None]:
+    """A pod starts that never gets a change. It only calls others, or its port shows no roots."""
+    service = world.chance.choice(("", "db"))
+    pod = Pod("team/old", "team/db-tls", service, sync=None, asks_for_certificate=False)
+    pod.has_keystore = world.chance.random() < 0.5
+    world.kubernetes.create(pod)
+    yield
+    world.kubernetes.delete(pod)
+
+
 def leader_lost(world: SecretWorld) -> Iterator[None]:
     if leader := world.cluster.leader:
         leader.kill()
@@ -154,7 +164,7 @@ def servers_restarted(world: SecretWorld) -> Iterator[None]:
 
 OF_SIGNERS = (keeper_killed, signers_killed, keeper_frozen, keeper_without_kubernetes, keeper_without_servers)
 OF_KUBERNETES = (kubernetes_down, writes_throttled, lists_throttled, answers_lost, watches_expired, lease_deleted)
-OF_PODS = (secret_deleted, pods_replaced, port_closed, check_blocked, kubelet_hangs)
+OF_PODS = (secret_deleted, pods_replaced, port_closed, check_blocked, kubelet_hangs, pod_keeps_copy)
 OF_SERVERS = (leader_lost, servers_restarted)
 
 

@@ -23,6 +23,13 @@ def test_faults_during_changes():
 
 
 @pytest.mark.story
+def test_a_pod_with_a_copy_of_a_secret_without_check():
+    episode = Episode([plan.pod_keeps_copy], change=plan.revoke, seconds=300)
+
+    assert simulate(Plan(4, [episode])).violation == ""
+
+
+@pytest.mark.story
 @pytest.mark.parametrize("bug", PLANTED)
 def test_a_planted_bug_is_found(bug):
     episode, invariants = FOUND[bug]

@@ -174,7 +174,8 @@ class SecretWorld(world.World):
 
     def live(self) -> None:
         is_quick = self.plan.seed % 2  # then no checked pod hides a step that comes too early for the other one
-        self.begin(pods=[replace(pod, sync=(1, 3)) if is_quick and pod.service else pod for pod in PODS])
+        secrets = SECRETS if self.plan.seed % 4 else SECRETS | {"team/db-tls": {"service": "db"}}
+        self.begin(secrets, [replace(pod, sync=(1, 3)) if is_quick and pod.service else pod for pod in PODS])
         for episode in self.plan.episodes:
             self._unread.clear()
             self._disturb(episode)

@@ -1,0 +1,62 @@
+"""Which pods keep a copy of a Secret, and since when."""
+
+from math import inf
+
+import msgspec
+import pytest
+
+from caserver.host.signer.tls_secrets.objects import PodWithSecrets
+from tests.testkit.doubles.kubernetes import stamp
+
+WHOLE = {"volumeMounts": [{"name": "tls"}]}
+SUB_PATH = {"volumeMounts": [{"name": "tls", "subPath": "ca.crt"}]}
+VARIABLE = {"envFrom": [{"secretRef": {"name": "web-tls"}}]}
+SIDECAR = {"restartPolicy": "Always"}
+WAITS = {"waiting": {"reason": "CrashLoopBackOff"}}
+
+
+def runs(since):
+    return {"running": {"startedAt": stamp(since)}}
+
+
+def ended(began, code=0):
+    return {"terminated": {"exitCode": code, "startedAt": stamp(began), "finishedAt": stamp(began + 50)}}
+
+
+# The init container with its state, the main container with its state, and the time of the copy.
+SHAPES = {
+    "a plain mount": ({}, ended(100), WHOLE, runs(200), inf),
+    "subPath": ({}, ended(100), SUB_PATH, runs(200), 200),
+    "subPath in a crash loop": ({}, ended(100), SUB_PATH, WAITS, inf),
+    "subPath in an ended container of a Job": ({}, ended(100), SUB_PATH, ended(200), inf),
+    "a keystore": (WHOLE, ended(100), {}, runs(200), 100),
+    "a keystore from variables": (VARIABLE, ended(100), {}, runs(200), 100),
+    "a keystore for a crash loop": (WHOLE, ended(100), {}, WAITS, 100),
+    "a keystore that is being made": (WHOLE, runs(100), {}, WAITS, 100),
+    "a keystore beside subPath": (WHOLE, ended(100), SUB_PATH, runs(200), 100),
+    "an init container that will run again": (WHOLE, ended(100, code=1), {}, WAITS, inf),
+    "a pending pod": (WHOLE, {}, {}, {}, inf),
+    "an init container that waits for the files": (WHOLE, ended(100), WHOLE, runs(200), inf),
+    "an init container that still waits": (SUB_PATH, runs(100), WHOLE, WAITS, inf),
+    "a sidecar": (WHOLE | SIDECAR, runs(100), {}, runs(200), inf),
+    "a sidecar between two runs": (WHOLE | SIDECAR, ended(100), {}, runs(200), inf),
+    "a sidecar with subPath": (SUB_PATH | SIDECAR, runs(100), WHOLE, runs(200), 100),
+}
+
+
+@pytest.mark.parametrize("shape", SHAPES)
+def test_the_time_of_the_copy(shape):
+    init, init_state, main, main_state, copied_at = SHAPES[shape]
+    spec = {
+        "volumes": [{"name": "tls", "projected": {"sources": [{"secret": {"name": "web-tls"}}]}}],
+        "initContainers": [{"name": "init", **init}],
+        "containers": [{"name": "main", **main}],
+    }
+    status = {
+        "initContainerStatuses": [{"name": "init", "state": init_state}],
+        "containerStatuses": [{"name": "main", "state": main_state}],
+    }
+
+    pod = msgspec.convert({"metadata": {}, "spec": spec, "status": status}, PodWithSecrets)
+
+    assert pod.secrets == {"web-tls": copied_at}
