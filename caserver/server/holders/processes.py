@@ -129,17 +129,20 @@ class Processes:
         elif is_dropped and not process.id:  # its query from before the restore still waits
             process = replace(process, report=replace(report, obstacle=Reason.NO_TOKEN, seen_at=self._now))
         if is_unlisted and not is_apart:
-            if holder.keeps_secrets and process.last_seen.presence is not Presence.GONE:
-                process = self._of_retired_secret(holder, report, served_at)
-            return replace(process, retired=Reason.REMOVED)
+            return self._unlisted(process, report, holder, served_at)
         if lacks_service(self._state, report.service, holder):
             return self._without_grant(process, report)
         return self._by_permission(process, report, holder)
 
-    def _of_retired_secret(self, holder: Holder, report: Reported, served_at: float) -> Process:
-        """Return a Secret that its signer no longer keeps as a process of its own, so that a dismissal can name it alone."""
-        last_seen = LastSeen(Presence.AWAY, report.seen_at, served_at)
-        return self._process(holder, f"{report.reporter}{_RETIRED}{report.service}", report, last_seen, is_listed=True)
+    def _unlisted(self, process: Process, report: Reported, holder: Holder, served_at: float) -> Process:
+        """Retire a process from a service. A Secret becomes a process of its own, so that a dismissal can name it alone."""
+        if holder.keeps_secrets and process.last_seen.presence is not Presence.GONE:
+            name, last_seen = (
+                report.reporter + _RETIRED + report.service,
+                LastSeen(Presence.AWAY, report.seen_at, served_at),
+            )
+            process = self._process(holder, name, report, last_seen, is_listed=True)
+        return replace(process, retired=Reason.REMOVED)
 
     def _by_permission(self, process: Process, report: Reported, holder: Holder) -> Process:
         """Let a connected agent fail whose token no longer allows its service. The servers drop its further reports."""

@@ -42,7 +42,7 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
         "the signer cannot check {pod}",
         (
             "check that the signer reaches Kubernetes and has its Role; with check, also that the node of the pod runs, that "
-            f"its port begins with TLS, and that no NetworkPolicy blocks the signer; {_LOG}"
+            f"its port begins with TLS, and that no NetworkPolicy blocks the signer; if a namespace in check was deleted, correct check; {_LOG}"
         ),
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by the clock of the signer", "set the clock of its node right"),
