@@ -63,7 +63,8 @@ COMMANDS = (
         "servers may be new. Secret, datacenter, ports and names come from the folder of a lost server in -config-dir. If "
         "you have only the secret, give -secret-file and the options of the first init.\n\n"
         f"With -kubernetes, name no servers. DIR then gets only the secrets, and {MANIFEST} with their Namespace and "
-        "Secrets for `kubectl create -f`.",
+        "Secrets for `kubectl create -f`. With -restore and -secret-file, DIR instead gets a copy of the backup that pods with "
+        "this secret can restore.",
         example="caserver init -out=cluster -domain=mesh.internal ca1=10.0.0.1 ca2=10.0.0.2 ca3=10.0.0.3\n      $ caserver init -add -out=cluster ca4=10.0.0.8\n"
         "      $ caserver init -restore=backup.snap -config-dir=cluster/ca1 -out=new ca1=10.0.1.1\n"
         "      $ caserver init -kubernetes -out=secrets",

@@ -29,9 +29,9 @@ from caserver.cli.setup.flags import (
     RESTORE_FLAG,
     SECRET_FLAG,
 )
-from caserver.cli.setup.init_kubernetes import MANIFEST, manifest
+from caserver.cli.setup.init_kubernetes import BACKUP, MANIFEST, manifest
 from caserver.cli.setup.init_report import add_command, conclude_files, report_servers
-from caserver.cli.setup.init_restore import UNWRITTEN, Origin, keyring_of, lost_cluster, restored_files
+from caserver.cli.setup.init_restore import UNWRITTEN, Origin, backup_for_pods, keyring_of, lost_cluster, restored_files
 from caserver.common.environment import SystemEntropy
 from caserver.common.file_types import exists, is_dir
 from caserver.common.files import replacing
@@ -331,26 +331,44 @@ def _unwritable(out: Path, exc: OSError) -> CommandFailed:
 
 
 def _for_kubernetes(parsed: Parsed) -> None:
-    """Write only the secrets: servers in Kubernetes take their settings from a ConfigMap."""
-    flags = [f"-{name}" for name in parsed.given if name not in ("out", "kubernetes", "format")]
+    """Write only the secrets, or a backup: servers in Kubernetes take their settings from their manifests."""
+    restores = "restore" in parsed.given
+    known = {"out", "kubernetes", "format", *(("restore", SECRET_FLAG.name, FORMER_FLAG.name) if restores else ())}
+    flags = [f"-{name}" for name in parsed.given if name not in known]
     if others := [*flags, *parsed.arguments]:
         raise UsageError(
-            f"-kubernetes writes only secrets; remove {printable(others[0])}. Servers and settings are in "
+            f"-kubernetes writes only secrets, or a backup; remove {printable(others[0])}. Servers and settings are in "
             "the values of the Helm chart, or in deploy/kubernetes/servers.hcl"
         )
     if not parsed.text("out"):
         raise UsageError("give -out=DIR")
-    entropy, out = SystemEntropy(), Path(parsed.text("out"))
-    whole = Path(os.path.realpath(out))
+    if restores and not parsed.text(SECRET_FLAG.name):
+        raise UsageError("-restore needs -secret-file with the cluster secret of the pods; see `caserver help restore`")
+    (_backup_for_pods if restores else _secrets_for_pods)(parsed, Path(parsed.text("out")))
+
+
+def _write_new(out: Path, files: Mapping[str, str | bytes]) -> list[Path]:
+    try:
+        _require_empty(out)
+        return _write(Path(os.path.realpath(out)), files)
+    except OSError as exc:
+        raise _unwritable(out, exc) from exc
+
+
+def _backup_for_pods(parsed: Parsed, out: Path) -> None:
+    data, beginning, facts = backup_for_pods(parsed)
+    written = _write_new(out, {BACKUP: data})
+    narrate(parsed, f"Wrote {out / BACKUP}, which opens with the cluster secret.\n{beginning}")
+    conclude_files(parsed, out, written, **facts)
+
+
+def _secrets_for_pods(parsed: Parsed, out: Path) -> None:
+    entropy, whole = SystemEntropy(), Path(os.path.realpath(out))
     secret, token = generate_secret(entropy), f"{cluster_id_from(entropy.bytes(16))}\n"
     https_ca = "".join(HttpsCA(Keyring([decode_secret(secret)])).pems)
     files = {"cluster_secret": f"{secret}\n", TOKEN: token, CA: https_ca}
     files[MANIFEST] = manifest(cluster_secret=files["cluster_secret"], token=token, https_ca=https_ca)
-    try:
-        _require_empty(out)
-        written = _write(whole, files)
-    except OSError as exc:
-        raise _unwritable(out, exc) from exc
+    written = _write_new(out, files)
     narrate(parsed, f"Wrote {out}. It holds the cluster secret and the management token: keep it safe.")
     narrate(parsed, f"Give its {MANIFEST} to `kubectl create -f`. `caserver help kubernetes` has the further steps.")
     create = shlex.join(["kubectl", "create", "-f", str(whole / MANIFEST)])

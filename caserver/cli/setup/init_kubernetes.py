@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 
 MANIFEST = "kubernetes.yaml"
+BACKUP = "backup.snap"  # the name in the volume of a restore
 _NAMESPACE = """\
 # For `kubectl create -f`. This file holds the cluster secret and the first management token: keep it safe.
 apiVersion: v1

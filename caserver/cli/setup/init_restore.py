@@ -131,7 +131,7 @@ def _former(sources: Mapping[Secret, Path], sealing: Sealing | None) -> _Former:
     return former
 
 
-def _verified(data: bytes, config: AgentConfig, former: Sequence[Secret]) -> tuple[bytes, Verified]:
+def _verified(data: bytes, secrets: Sequence[Secret], former: Sequence[Secret]) -> tuple[bytes, Verified]:
     """Return a backup that needs no ``former`` secret, checked as the servers will; InvalidArchive."""
     if len(data) > ARCHIVE_MAX:
         raise InvalidArchive(
@@ -139,19 +139,19 @@ def _verified(data: bytes, config: AgentConfig, former: Sequence[Secret]) -> tup
             "`caserver help consul` if Consul saved it"
         )
     seal = read_meta(io.BytesIO(data)).seal
-    keyring = keyring_of([*config.cluster_secrets, *former])
+    keyring = keyring_of([*secrets, *former])
     keys = SnapshotKeys(keyring)
     if not seal:
         raise InvalidArchive("caserver did not save it; for a snapshot of Consul, see `caserver help consul`")
     snapshot = verify(data, keys)
     needed = {sealed_key_id(seal), *snapshot.key_ids}
-    if needed.issubset(keyring_of(config.cluster_secrets).key_ids):
+    if needed.issubset(keyring_of(secrets).key_ids):
         return data, snapshot
     complain(
         "Warning: the backup is from before a change of the secret. If the former secret was stolen, the thief has the keys "
         "in this backup, and could have forged it: see `caserver help stolen-server`"
     )
-    return _verified(resealed(snapshot, Resealer(keyring), keys, SystemEntropy()), config, ())
+    return _verified(resealed(snapshot, Resealer(keyring), keys, SystemEntropy()), secrets, ())
 
 
 def _supply(missing: Sequence[str], parsed: Parsed, sources: Mapping[Secret, Path]) -> str:
@@ -178,15 +178,15 @@ def _datacenter(parsed: Parsed, config: AgentConfig, saved: str) -> str:
     return config.datacenter
 
 
-def restored_files(parsed: Parsed, config: AgentConfig, origin: Origin) -> Beginning:
-    """Verify the backup, and return what the new cluster takes from it."""
+def _read_backup(parsed: Parsed, secrets: Sequence[Secret], sealing: Sealing | None) -> tuple[bytes, Verified, _Former]:
+    """Return the backup in a form that servers with these secrets can restore; otherwise CommandFailed."""
     path = parsed.text("restore")
     sources = _former_lines(parsed)
-    former = _former(sources, origin.lost_sealing)
+    former = _former(sources, sealing)
     try:
         with open_snapshot(Path(path)) as file:
             data = file.read(ARCHIVE_MAX + 1)
-        data, snapshot = _verified(data, config, former.secrets if FORMER_FLAG.name in parsed.given else ())
+        data, snapshot = _verified(data, secrets, former.secrets if FORMER_FLAG.name in parsed.given else ())
     except OSError as exc:
         raise CommandFailed(f"-restore={printable(path)}: {exc.strerror}; name a backup that you can read") from exc
     except SecretMissing as exc:
@@ -196,6 +196,35 @@ def restored_files(parsed: Parsed, config: AgentConfig, origin: Origin) -> Begin
         ) from exc
     except InvalidArchive as exc:
         raise CommandFailed(f"-restore={printable(path)}: {worded(exc)}") from exc
+    return data, snapshot, former
+
+
+def _described(snapshot: Verified) -> tuple[str, dict[str, object]]:
+    """Return the CA and the time of a backup, as a sentence and for JSON."""
+    state = snapshot.state
+    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else None
+    cluster = f" (cluster ID {state.cluster_id})" if state.chosen_domain else ""
+    sentence = f"The servers begin with the CA {state.trust_domain}{cluster}, as saved at {saved or 'an unknown time'}."
+    return sentence, {"Backup": {"TrustDomain": state.trust_domain, "SavedAt": saved}}
+
+
+def backup_for_pods(parsed: Parsed) -> tuple[bytes, str, dict[str, object]]:
+    """Return a backup that pods with the given secret can restore, and its description as a sentence and for JSON."""
+    try:
+        secrets = [*map(Secret, SecretFile(Path(parsed.text(SECRET_FLAG.name))).read())]
+    except OSError as exc:
+        raise CommandFailed(f"-{SECRET_FLAG.name}: {worded(exc)}") from exc
+    if not all(map(id_of, secrets)):
+        raise CommandFailed(
+            f"-{SECRET_FLAG.name}: a line is not a cluster secret; give the content of caserver-cluster"
+        )
+    data, snapshot, _ = _read_backup(parsed, secrets, None)
+    return data, *_described(snapshot)
+
+
+def restored_files(parsed: Parsed, config: AgentConfig, origin: Origin) -> Beginning:
+    """Verify the backup, and return what the new cluster takes from it."""
+    data, snapshot, former = _read_backup(parsed, config.cluster_secrets, origin.lost_sealing)
     if (mode := snapshot.state.acl.mode) and (mode.default_allow or not mode.enabled):
         complain(
             f"Warning: the backup has ACLs {mode}, so any client gets leaves; before you open the port of HTTPS, run "
@@ -212,14 +241,12 @@ def restored_files(parsed: Parsed, config: AgentConfig, origin: Origin) -> Begin
             f"Warning: the CA signs with the key {printable(root.key_name.label)} in an HSM; give each server "
             "connect { pkcs11 { ... } } and its PIN, as `caserver help hsm` says"
         )
-    saved = format_time(snapshot.meta.saved_at) if snapshot.meta.saved_at else None
-    cluster = f" (cluster ID {snapshot.state.cluster_id})" if snapshot.state.chosen_domain else ""
+    beginning, facts = _described(snapshot)
     description = (
-        f"The servers begin with the CA {snapshot.state.trust_domain}{cluster}, as saved at {saved or 'an unknown time'}.\n"
+        f"{beginning}\n"
         "The old servers must not run any more. Repeat every later deletion, denial and withdrawal.\n"
         "Hosts keep calling the old addresses: move their DNS names, or see `caserver help restore`.\n"
     )
-    facts: dict[str, object] = {"Backup": {"TrustDomain": snapshot.state.trust_domain, "SavedAt": saved}}
     files = {f"{name}/data/{FIRST_STATE}": data for name in config.peers}
     if former.secrets or former.unopened:
         lines = with_former([*config.cluster_secrets, *former.secrets], former.unopened, config.sealing, UNWRITTEN)
