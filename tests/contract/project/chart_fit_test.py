@@ -117,6 +117,44 @@ def test_a_restore_reaches_all_pods_despite_a_partition(source, partition):
     assert strategy["rollingUpdate"] == {"partition": partition}
 
 
+@pytest.mark.parametrize(
+    ("source", "volume"),
+    [
+        (BACKUP, {"secret": {"secretName": "caserver-backup", "optional": True}}),
+        ({"nfs": {"server": "nas", "path": "/ca"}}, {"nfs": {"server": "nas", "path": "/ca"}}),
+    ],
+)
+def test_a_restored_server_starts_again_without_the_secret_of_its_backup(source, volume):
+    assert server_pod(restoreFrom=source)["volumes"][0] == {"name": "restore", **volume}
+
+
+@pytest.mark.parametrize(
+    ("servers", "advice"),
+    [
+        ({}, ["set servers.joinExisting"]),
+        ({"restoreFrom": BACKUP}, ["remove servers.restoreFrom"]),
+        ({"joinExisting": True}, []),
+    ],
+)
+def test_the_notes_name_the_next_value(servers, advice):
+    said = helm("install", "caserver", CHART, "--dry-run=client", values={"servers": servers})
+
+    assert re.findall(r"(?:set|remove) servers\.\w+", said.partition("NOTES:")[2]) == advice
+
+
+def test_unready_signers_may_be_evicted():
+    budget = render({"signer": SIGNER})["PodDisruptionBudget", "caserver", "caserver-signer"]
+
+    assert budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
+
+
+def test_the_version_that_flux_gives_a_chart_makes_a_valid_label(tmp_path):
+    chart = shutil.copytree(CHART, tmp_path / "caserver")
+    (chart / "Chart.yaml").write_text((CHART / "Chart.yaml").read_text().replace("\nappVersion", "+abc123\nappVersion"))
+
+    assert f'"caserver-{release()}_abc123"' in helm("template", "caserver", chart, values={})
+
+
 @pytest.mark.parametrize("enabled", [True, False])
 def test_a_parent_chart_turns_the_chart_on_and_off(tmp_path, enabled):
     shutil.copytree(CHART, tmp_path / "charts/caserver")
@@ -139,7 +177,10 @@ def test_a_parent_chart_turns_the_chart_on_and_off(tmp_path, enabled):
         ({"global": {"commonLabels": {"team": 1}}}, "/global/commonLabels/team"),
         ({"servers": {"podLabels": {"app": "other"}}}, "servers.podLabels has the label app"),
         ({"signer": {"podLabels": {"app": "caserver"}}}, "signer.podLabels has the label app"),
-        ({"servers": {"volumes": [{"name": "data", "emptyDir": {}}]}}, "its own volume data"),
+        *(
+            ({"servers": {"volumes": [{"name": name, "emptyDir": {}}]}}, f"its own volume {name}")
+            for name in ("data", "config", "cluster", "restore")
+        ),
         ({"servers": {"extraEnv": [{"name": "CASERVER_DATA_DIR", "value": "/new"}]}}, "use servers.settings"),
         ({"servers": {"serviceAccount": {"name": "caserver-signer"}}}, "the account of the signer"),
         ({"servers": {"settings": {"snapshot": {"dir": "backups"}}}}, "/servers/settings/snapshot/dir"),

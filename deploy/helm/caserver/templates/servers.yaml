@@ -103,7 +103,8 @@ spec:
             {{- end }}
       volumes:
         {{- with .Values.servers.restoreFrom }}
-        - {{ merge (dict "name" "restore") . | toJson }}
+        {{- /* A server with data needs no backup, so it must also start after the Secret was deleted. */}}
+        - {{ merge (dict "name" "restore") . (hasKey . "secret" | ternary (dict "secret" (dict "optional" true)) (dict)) | toJson }}
         {{- end }}
         - name: config
           downwardAPI:
