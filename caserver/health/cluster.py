@@ -310,13 +310,13 @@ def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condi
         yield (
             "pods with empty volumes would begin with the restored backup again, and forget all later changes",
             outside(
-                "remove servers.restoreFrom from the values of the chart, keep servers.joinExisting true, and upgrade"
+                "remove servers.restoreFrom from the values of the chart, keep servers.joinExisting true, and upgrade all pods"
             ).otherwise(outside("remove the flag -restore, and roll the change out"), _NO_CHART),
         )
     elif EmptyStart.NEW_CA in starts:
         yield (
             "a pod with an empty volume could not join, and pods that all have empty volumes would begin a new CA",
-            outside("set servers.joinExisting to true in the values of the chart, and upgrade").otherwise(
+            outside("set servers.joinExisting to true in the values of the chart, and upgrade all pods").otherwise(
                 outside("set join_existing = true in servers.hcl, and roll the change out"), _NO_CHART
             ),
         )

@@ -344,8 +344,8 @@ CODES = READY_CODES | {
         WARNING,
     ),
     "NotForProduction": Code(
-        "The cluster lacks ACLs, HTTPS, automatic backups or a third server. Or its pods in Kubernetes could begin anew after "
-        "a loss of their volumes.",
+        "The cluster lacks ACLs, HTTPS, automatic backups or a third server. In Kubernetes, the warning also means that pods with empty "
+        "volumes would create a new CA, or restore an old backup.",
         runbook("production"),
         WARNING,
     ),

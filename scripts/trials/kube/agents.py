@@ -92,10 +92,10 @@ def _restore(node: Node) -> None:
     """Type the restore in Kubernetes, with its edit for kustomize in place of Helm."""
     roots = "curl -fsS 127.0.0.1:8500/v1/connect/ca/roots | jq -e .ActiveRootID"
     before = node.run(f"caserver backup backup.snap >&2; {roots}")
-    (*give, _), replace, *_ = manual.blocks("guides/restore.md#in-kubernetes")
+    check, _, replace, *_ = manual.blocks("guides/restore.md#in-kubernetes")
     (flag,) = re.findall(r"add `(-restore=\S+)`", section("guides/restore.md#in-kubernetes"))
     node.edit("deploy/kubernetes/servers.yaml", "args: [agent, ", f"args: [agent, {flag}, ")
-    type_all(node, [*give, "kubectl apply -k deploy/kubernetes", *replace])
+    type_all(node, [*check, "kubectl apply -k deploy/kubernetes", *replace])
     await_tunnel(node)
     require(node.run(roots) == before, "the restore has not kept the root")
 

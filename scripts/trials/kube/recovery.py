@@ -98,6 +98,7 @@ def _recover(node: Node, traffic: Traffic) -> None:
     all_compared("runbooks/lost-majority.md#in-kubernetes")
     all_compared("runbooks/lost-token.md#in-kubernetes")
     all_compared("runbooks/stolen-server.md#in-kubernetes")
+    all_compared("guides/restore.md#in-kubernetes")
     all_compared("guides/change-secret.md#in-kubernetes")
 
 
@@ -151,8 +152,8 @@ def _lose_one_volume(node: Node) -> None:
 
 
 def _restore(node: Node) -> None:
-    give, replace, remove, end_tokens = blocks("guides/restore.md#in-kubernetes")
-    type_steps(node, [*give, *replace])
+    check, give, replace, remove, end_tokens = blocks("guides/restore.md#in-kubernetes")
+    type_steps(node, [*check, *give, *replace])
     await_tunnel(node)
     require("servers.restoreFrom" in _doctor(node), "doctor does not warn that the backup could return")
     type_steps(node, remove)
@@ -167,6 +168,7 @@ def _lose_majority(node: Node) -> None:
     node.run(f"{_KUBECTL} delete pod caserver-0")
     _await_next(node, "help lost-majority")
     type_steps(node, steps("runbooks/lost-majority.md#in-kubernetes"))
+    node.run("mv caserver-0.snap backup.snap")
     _restore(node)
     node.run("caserver policies read -name=last")
 

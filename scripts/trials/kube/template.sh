@@ -6,6 +6,7 @@ if [ "$1" = uninstall ]; then
 fi
 [ "$1" = install ] || [ "$1" = upgrade ]
 words=() waits=no
+[[ $* != *former/* ]] || words=(--no-hooks) # as the manual of 0.5.0 says
 for word in "${@:2}"; do
     case $word in
         --wait) waits=yes ;;
@@ -13,7 +14,7 @@ for word in "${@:2}"; do
         *) words+=("$word") ;;
     esac
 done
-KUBECONFIG=/dev/null /opt/programs/bin/helm template --no-hooks "${words[@]}" >/trial/rendered.yaml
+KUBECONFIG=/dev/null /opt/programs/bin/helm template "${words[@]}" >/trial/rendered.yaml
 kubectl apply -f /trial/rendered.yaml
 if [ $waits = yes ]; then
     kubectl -n caserver rollout status statefulset,deployment --timeout=5m

@@ -47,7 +47,9 @@ class Traffic:
         servers.await_rollouts(node, "shop")
 
     def _lines(self) -> list[str]:
-        return self._node.run("kubectl -n shop logs deployment/caller").split("\n")[:-1]
+        """Return the results of the calls. If the kubelet updates the Secret during a copy, the example just copies again."""
+        lines = self._node.run("kubectl -n shop logs deployment/caller").split("\n")[:-1]
+        return [line for line in lines if not line.startswith("cp: cannot stat")]
 
     def require_unbroken(self, change: str) -> None:
         """Wait for further calls, and require that none has failed since the last check."""
