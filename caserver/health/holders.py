@@ -98,6 +98,7 @@ def check_holders(found: Holders, now: datetime) -> list[Check]:
         *_check_unseen(found, "PortClosed"),
         *_check_unseen(found, "OtherProtocol"),
         *_check_unseen(found, "OtherCAs"),
+        *_check_unseen(found, "PodsUnseen", code="HolderBehind"),
         *_check_unserved(found),
         *_check_retired(found),
         *_check_dropped(found),
@@ -160,7 +161,7 @@ def _check_unserved(found: Holders) -> list[Check]:
 def _check_retired(found: Holders) -> list[Check]:
     if not (behind := [holder for holder in unserved(found) if holder["IsBehind"] and holder.get("IsSecret")]):
         return []
-    text = f"the signer no longer keeps {titles(behind)}, so a pod that still runs lacks the present roots, and may accept stolen leaves"
+    text = f"the signer no longer keeps {titles(behind)}, so a pod that still runs lacks the current roots, and may accept stolen leaves"
     return [finding("HolderBehind", "holders", text, _remedy_for(behind[0]))]
 
 
@@ -196,12 +197,12 @@ def _check_vanished(found: Holders) -> list[Check]:
     return [finding("HoldersVanished", "holders", text)]
 
 
-def _check_unseen(found: Holders, code: str) -> list[Check]:
-    """Warn of programs that their check cannot see. They block no change, so a wrong address would stay unnoticed."""
-    unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == code]
+def _check_unseen(found: Holders, reason: str, *, code: str = "") -> list[Check]:
+    """Warn of programs that cannot be seen. They block no change, so a wrong address or a missing right would stay unnoticed."""
+    unseen = [holder for holder in found.get("Unverified", {}).get("Named", ()) if holder["Reason"] == reason]
     if not unseen:
         return []
-    return [finding(code, "holders", f"{titles(unseen)}: {unseen[0]['Problem']}", _remedy_of(unseen[0]))]
+    return [finding(code or reason, "holders", f"{titles(unseen)}: {unseen[0]['Problem']}", _remedy_of(unseen[0]))]
 
 
 def _check_unverified(found: Holders) -> list[Check]:

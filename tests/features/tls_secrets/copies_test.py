@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from caserver.cli.ca.holder_commands import _list_text
-from tests.sim.mesh.tls_secrets.kubernetes import Pod
+from tests.sim.mesh.tls_secrets.kubernetes import Pod, key_of
 from tests.sim.mesh.tls_secrets.world import play
 
 pytestmark = pytest.mark.slow
@@ -95,11 +95,12 @@ def test_without_the_right_to_list_pods_a_revocation_ends_and_says_what_is_unkno
         assert [signer.signer.is_ready() for signer in world.signers] == [True, True]
         assert world.kubernetes.keeper.readings("secret_problem") == {WEB: False}
         listed = _list_text(world.holders())
+        (warning,) = world.warnings()
 
         result = world.revoke(service="web")
 
         assert (result["RootIDs"], named(result["Unverified"])) == ([], [("PodsUnseen", "")])
-        for text in (listed, world.told[-1]):
+        for text in (listed, world.told[-1], f"{warning.result} {warning.remedy}"):
             assert "the signer cannot see the pods" in text
             assert "list and watch pods" in text
         assert "But the signer cannot see the pods" in world.told[-1].splitlines()[-1]
@@ -127,15 +128,22 @@ def test_with_the_right_to_list_but_not_to_watch_the_signer_sees_the_pods():
 
 
 @pytest.mark.parametrize(
-    ("secrets", "statuses"), [(UNCHECKED, [429]), (UNCHECKED, [403, 500]), (CHECKED, [403])], ids=str
+    ("secrets", "path", "status"),
+    [
+        (UNCHECKED, PODS, 429),
+        (UNCHECKED, PODS, 403),
+        (CHECKED, PODS, 403),
+        (CHECKED, ".*/services$", 403),
+        (CHECKED, ".*/endpointslices$", 403),
+    ],
+    ids=str,
 )
-def test_any_other_failed_list_of_pods_stops_a_revocation(secrets, statuses):
+def test_a_list_that_no_longer_works_stops_a_revocation(secrets, path, status):
     def story(world):
         world.begin(secrets, [QUICK], secret_delay="10s")
-        for status in statuses:
-            refuse(world, PODS, status)
-            world.api.break_watches()
-            world.wait(40)
+        refuse(world, path, status)
+        world.api.break_watches()
+        world.wait(40)
 
         assert named(world.revoke(service="web")["Blockers"]) == [("CheckFailed", "")]
         assert "reaches Kubernetes" in world.told[-1]
@@ -153,5 +161,91 @@ def test_services_are_needed_only_in_the_namespace_of_a_check():
         world.begin(secrets, [Pod("ingress/traefik", WEB, "traefik", sync=(1, 3))], secret_delay="10s")
 
         assert (world.revoke(service="web")["Verified"], complaints(world)) == (1, [])
+
+    play(story)
+
+
+def test_a_known_copy_still_blocks_after_the_list_of_pods_is_forbidden():
+    def story(world):
+        world.begin(UNCHECKED, [QUICK, SUB_PATH], secret_delay="10s")
+        world.revoke(service="web")
+
+        refuse(world, PODS)
+        world.api.break_watches()
+        world.wait(100)
+
+        assert (world.is_revoking, world.holders()["Blockers"]["Total"]) == (True, 1)
+
+    play(story)
+
+
+def test_a_list_that_has_never_worked_is_excused_from_its_first_refusal_on():
+    def story(world):
+        refuse(world, PODS, 500)
+        world.begin(UNCHECKED, [QUICK], secret_delay="10s")
+        world.wait(60)
+        assert named(world.holders()["Blockers"]) == [("CheckFailed", "")]
+
+        for status in (403, 500):  # a restart of the API server grants no right
+            refuse(world, PODS, status)
+            world.wait(40)
+            found = world.holders()
+            assert (named(found["Blockers"]), named(found["Unverified"])) == ([], [("PodsUnseen", "")])
+
+    play(story)
+
+
+def test_a_right_that_may_be_missing_for_good_is_tried_rarely():
+    def story(world):
+        refuse(world, PODS)
+        world.begin(UNCHECKED, [QUICK], secret_delay="10s")
+        link = world.kubernetes.keeper.link
+        link.refused.clear()
+
+        world.wait(100)
+
+        assert 3 <= link.refused[PODS] <= 5
+
+    play(story)
+
+
+def test_an_unseen_secret_does_not_excuse_a_checked_one_of_its_service():
+    def story(world):
+        refuse(world, PODS)
+        world.begin(CHECKED | {"shop/a-tls": {"service": "web"}}, [QUICK], secret_delay="10s")
+        world.wait(20)
+
+        (blocker,) = world.holders()["Blockers"]["Named"]
+        assert (blocker["Holder"], blocker["Reason"]) == (f"secret {WEB}", "CheckFailed")
+
+    play(story)
+
+
+@pytest.mark.parametrize("has_new_signer", [False, True])
+def test_a_secret_that_is_created_again_does_not_make_a_copy_newer(has_new_signer):
+    def story(world):
+        (frozen,) = world.begin(UNCHECKED, [SUB_PATH], secret_delay="60s")
+        world.operator.change("rotate")
+        world.wait(20)
+        world.api.put(key_of(WEB), None)
+        world.wait(10)
+
+        world.kubernetes.start_container(frozen)
+        if has_new_signer:
+            world.kubernetes.keeper.terminate()
+        world.wait(90)
+
+        assert named(world.holders()["Blockers"]) == [("NotLoaded", frozen.title)]
+
+    play(story)
+
+
+def test_a_secret_that_is_created_again_does_not_make_a_copy_older():
+    def story(world):
+        world.begin(UNCHECKED, [SUB_PATH], secret_delay="60s")
+        world.api.put(key_of(WEB), None)
+        world.wait(90)
+
+        assert named(world.holders()["Blockers"]) == []
 
     play(story)

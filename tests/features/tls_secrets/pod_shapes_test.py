@@ -10,6 +10,7 @@ from tests.testkit.doubles.kubernetes import stamp
 
 WHOLE = {"volumeMounts": [{"name": "tls"}]}
 SUB_PATH = {"volumeMounts": [{"name": "tls", "subPath": "ca.crt"}]}
+SUB_PATH_EXPR = {"volumeMounts": [{"name": "tls", "subPathExpr": "$(FILE)"}]}
 VARIABLE = {"envFrom": [{"secretRef": {"name": "web-tls"}}]}
 SIDECAR = {"restartPolicy": "Always"}
 WAITS = {"waiting": {"reason": "CrashLoopBackOff"}}
@@ -27,6 +28,7 @@ def ended(began, code=0):
 SHAPES = {
     "a plain mount": ({}, ended(100), WHOLE, runs(200), inf),
     "subPath": ({}, ended(100), SUB_PATH, runs(200), 200),
+    "subPathExpr": ({}, ended(100), SUB_PATH_EXPR, runs(200), 200),
     "subPath in a crash loop": ({}, ended(100), SUB_PATH, WAITS, inf),
     "subPath in an ended container of a Job": ({}, ended(100), SUB_PATH, ended(200), inf),
     "a keystore": (WHOLE, ended(100), {}, runs(200), 100),
@@ -40,6 +42,7 @@ SHAPES = {
     "an init container that still waits": (SUB_PATH, runs(100), WHOLE, WAITS, inf),
     "a sidecar": (WHOLE | SIDECAR, runs(100), {}, runs(200), inf),
     "a sidecar between two runs": (WHOLE | SIDECAR, ended(100), {}, runs(200), inf),
+    "a restarted sidecar with a second copy": (SUB_PATH | SIDECAR, runs(300), SUB_PATH, runs(200), 200),
     "a sidecar with subPath": (SUB_PATH | SIDECAR, runs(100), WHOLE, runs(200), 100),
 }
 

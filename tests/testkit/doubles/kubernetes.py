@@ -325,6 +325,7 @@ class Link:
         self.is_silent = False  # watches open, but get nothing, not even their end
         self.loss = 0.0  # share of answers to a write that a reset replaces
         self.refusals: dict[str, int] = {}  # regular expression for "METHOD PATH" -> status; the method may be WATCH
+        self.refused = Counter[str]()  # by that expression
 
     def time(self) -> float:
         return self._server.wall() if self.has_answer else self._own_wall()
@@ -387,6 +388,7 @@ class Link:
         self.has_answer = True
         for pattern, status in self.refusals.items():
             if re.search(pattern, f"{method} {path}"):
+                self.refused[pattern] += 1
                 raise _error(status, "refused")
 
     async def _travel(self) -> None:

@@ -47,6 +47,7 @@ class ObjectStore:
         self.chance = chance
         self.objects: dict[tuple[str, str, str], Document] = {}
         self.forbidden = set[str]()  # namespaces that do not exist, or have no Role
+        self.namespace_uids: dict[str, str] = {}  # of those that were created again
         self.writes = Counter[tuple[str, str, str]]()  # by clients
         self.listeners: list[Callable[[tuple[str, str, str], Document | None, Document | None], None]] = []
         self.watches: dict[asyncio.Queue, tuple[tuple[str, str], Mapping[str, str]]] = {}
@@ -95,7 +96,7 @@ class ObjectStore:
     def answer(self, method: str, path: str, query: Mapping[str, str], body: Document | None) -> Document:
         resource, namespace, name = self._key(path)
         if not resource:
-            return {"metadata": {"name": namespace, "uid": f"uid-of-{namespace}"}}
+            return {"metadata": {"name": namespace, "uid": self.namespace_uids.get(namespace, f"uid-of-{namespace}")}}
         if method == "GET" and not name:
             return self._page(resource, namespace, query)
         key = resource, namespace, name or body["metadata"]["name"]

@@ -180,7 +180,11 @@ class Consumers:
         return self._services[check.namespace].port_of(check) is not None
 
     def _is_excused(self, block: SecretBlock) -> bool:
-        """The roles of release 0.5.0 allow a list of pods only for a check, and such an installation must keep working."""
+        """Return whether a Secret goes on without the list of its pods, which the signer has never had.
+
+        The roles of release 0.5.0 allow that list only for a check, and such an installation must keep working. A right that
+        ends later excuses nothing: a revocation would finish over a pod that is known to have a copy.
+        """
         return not block.checks and self._pods[block.namespace].mirror.is_forbidden
 
 

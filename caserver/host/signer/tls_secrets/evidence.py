@@ -137,7 +137,7 @@ class Checks:
         check = self._check_of(consumer)
         check_decides = check and (check.is_first_look_due or check.proof.strength is Strength.VERIFIED)
         # A renewal does not count: the copy may have only the roots.
-        if not check_decides and self._copy_dates_from(consumer) + _PRECISION < latest.roots_at:
+        if not check_decides and self._copy_dates_from(consumer, latest.roots_at) + _PRECISION < latest.roots_at:
             return _unknown(place, Obstacle.NOT_LOADED)
         is_new = consumer.created_at >= latest.written_at + _ARRIVAL
         chain, roots = _content(latest.given if is_new else self.writer.due_version())
@@ -158,13 +158,16 @@ class Checks:
             return use
         return replace(use, obstacle=Obstacle.LOADING, due_at=latest.due_at)
 
-    def _copy_dates_from(self, consumer: Consumer) -> float:
+    def _copy_dates_from(self, consumer: Consumer, roots_at: float) -> float:
         """Return a time whose version of the Secret a copy has at least; infinite without a copy.
 
-        A container that starts again copies from the volume of its pod, which may still lack a change.
+        A container that starts again copies from the volume of its pod, which may still lack a change. A pod that has
+        waited for the Secret has its first version. But a Secret that is younger than its roots was created again, and a volume
+        keeps the files of a deleted Secret.
         """
         lagging = consumer.copied_at - self._dependencies.settings.secret_delay
-        return min(consumer.copied_at, max(lagging, consumer.created_at, self.writer.created_at))
+        first_at = self.writer.created_at if self.writer.created_at <= roots_at + _ARRIVAL else 0.0
+        return min(consumer.copied_at, max(lagging, consumer.created_at, first_at))
 
 
 def _content(given: Given | None) -> tuple[Chain | None, Roots | None]:

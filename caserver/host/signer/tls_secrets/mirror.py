@@ -48,7 +48,7 @@ class Mirror[T](ListWatch):
         )
         self._read = read
         self._pause = resource.pause
-        self._forbidden_until = -inf  # monotonic
+        self._has_listed = False
         self._on_change = on_change
         self._lost_at = -inf  # monotonic; when the table was last current
         self.objects: dict[str, T] = {}  # by name
@@ -62,23 +62,19 @@ class Mirror[T](ListWatch):
 
     @property
     def is_forbidden(self) -> bool:
-        """Whether Kubernetes denies the list. Another failure ends that, if it outlasts a usual retry."""
-        return self._dependencies.clock.monotonic() < self._forbidden_until
+        """Whether Kubernetes has denied the list, and has never answered it. A table that has lost the right is stale."""
+        return not (self._has_listed or self.is_allowed.is_set())
 
     async def _list(self) -> None:
-        clock = self._dependencies.clock
-        if self._pause and self._forbidden_until == inf:
-            await clock.sleep(self._pause)
+        if self._pause and self.is_forbidden:
+            await self._dependencies.clock.sleep(self._pause)
         try:
             await super()._list()
         except KubernetesError as exc:
             if exc.status == HTTPStatus.FORBIDDEN:
-                self._forbidden_until = inf
                 self.is_allowed.clear()
-            else:
-                self._forbidden_until = min(self._forbidden_until, clock.monotonic() + STALE_AFTER)
             raise
-        self._forbidden_until = -inf
+        self._has_listed = True
         self.is_allowed.set()
 
     async def _follow(self) -> None:

@@ -66,6 +66,7 @@ class Writer:
         self.wanted: Given | None = None
         self.stamp = Stamp()  # of the leaf
         self.former: list[Given] = []  # for the check
+        self.created_at = inf  # epoch seconds of Kubernetes; the first creation that this signer has seen
         self.differs_since = inf  # monotonic; since when the Secret lacks ``wanted``
 
     @property
@@ -77,12 +78,6 @@ class Writer:
     def is_contested(self) -> bool:
         """Whether another program keeps changing the Secret, so that its delay never ends."""
         return self.latest is not None and self.latest.repairs > 1 and self.latest.due_at > self._clock.monotonic()
-
-    @property
-    def created_at(self) -> float:
-        """The epoch seconds of Kubernetes at which the Secret was created; 0 while it is missing."""
-        created = self._stored.metadata.creation_timestamp if self._stored else None
-        return created.timestamp() if created else 0.0
 
     def due_version(self) -> Given | None:
         """Return the identity that each running pod should have by now; None if that is unknown."""
@@ -104,6 +99,8 @@ class Writer:
     def see(self, stored: SecretObject | None) -> None:
         """Take the latest form of the Secret."""
         self._stored = stored
+        if stored is not None and (created := stored.metadata.creation_timestamp):
+            self.created_at = min(self.created_at, created.timestamp())
         if stored is not None and not (self.wanted and _contains(stored, self.wanted)):
             if not self._versions and (mark := content.mark_of(stored, self._signer)):
                 self._adopt(stored, mark)

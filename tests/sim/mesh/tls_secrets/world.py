@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 from itertools import product
 
@@ -20,6 +21,8 @@ from caserver.cli.ca.command_lines import Retry
 from caserver.cli.frame.flags import CommandFailed
 from caserver.cli.printers.colour import plain
 from caserver.client.client import ClientError, new_idempotency_key
+from caserver.health.holders import check_holders
+from caserver.pki.checks import Check
 from caserver.server.state.machine.revocation import is_unfinished
 from tests.sim.mesh import world
 from tests.sim.mesh.clocks import HOUR
@@ -94,6 +97,11 @@ class SecretWorld(world.World):
 
     def holders(self) -> dict:
         return self.operator.call("GET", "/v1/connect/ca/holders").json()
+
+    def warnings(self) -> list[Check]:
+        """Return the findings of ``status`` and ``doctor`` on the holders."""
+        checks = check_holders(self.holders(), datetime.fromtimestamp(self.loop.wall, UTC))
+        return [check for check in checks if check.remedy]
 
     def revoke(self, *, force: bool = False, pause: Callable[[float], None] | None = None, **flags: str) -> dict:
         """Run the command, and return its last answer. ``told`` gets its output."""
