@@ -487,7 +487,7 @@ class _Count:
             yield self._holding(key, stranded)
         if not (got or reports or key in self._recorded):
             return
-        leaf = got or self._recorded.get(key) or _claimed(reports[0], self._active)
+        leaf = got or self._recorded.get(key) or self._roots.claimed_leaf(reports)
         if got is not None and (old := self._recorded_old.get(key)) is not None and old.index > got.index:
             leaf = old
         has_receipt = leaf is got
@@ -584,9 +584,3 @@ class _Count:
             holder = Holder(Kind.HOST, self._renamed.get(holder.host_id, holder.host_id))
         self._holders[text] = holder
         return holder
-
-
-def _claimed(report: Reported, root_id: str) -> Receipt:
-    """Return a stand-in for a leaf that only its holder knows, as after a restore."""
-    at = report.seen_at
-    return Receipt(report.service, 0, root_id, 0, at, report.not_after, report.holder, "", at, at)

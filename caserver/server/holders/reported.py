@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from enum import StrEnum
 
 from msgspec import Struct
@@ -186,12 +186,25 @@ class KnownRoots:
     """The roots that a cluster has, or has withdrawn."""
 
     def __init__(self, state: CAState) -> None:
-        known = withdrawn_ids(state).union(root.id for root in state.roots)
-        self._tags = frozenset(map(tag_of_id, known)) if state.restored_index else None
+        listed = sorted(state.roots, key=lambda root: (root.active, root.epoch))
+        self._ids = [*sorted(withdrawn_ids(state)), *(root.id for root in listed)]  # the active one last
+        self._places = {tag_of_id(root_id): place for place, root_id in enumerate(self._ids)}
+        self._is_restored = bool(state.restored_index)
 
     def has_lost(self, tags: Collection[str]) -> bool:
         """Return whether a restore may have lost one of these roots. No ledger has the leaves of such a root."""
-        return self._tags is not None and not self._tags.issuperset(tags)
+        return self._is_restored and any(tag not in self._places for tag in tags)
+
+    def claimed_leaf(self, reports: Sequence[Reported]) -> Receipt:
+        """Return a stand-in for a leaf that only the reports of its holder know, as after a restore.
+
+        It has the newest root that they name. An unknown root counts as the active one, because that leaf may stay valid.
+        """
+        last = len(self._ids) - 1
+        place = max(self._places.get(each.path[0], last) if each.path else last for each in reports)
+        report, root_id = reports[0], self._ids[place] if self._ids else ""
+        at = report.seen_at
+        return Receipt(report.service, 0, root_id, 0, at, report.not_after, report.holder, "", at, at)
 
 
 class Goal(Struct, frozen=True):

@@ -191,3 +191,32 @@ def test_a_pod_with_a_copy_does_not_fail_while_the_roots_stay():
         assert (world.api.writes[key_of(WEB)], reasons(world.holders()["Blockers"])) == (2, [])
 
     play(story)
+
+
+@pytest.mark.parametrize("is_deleted_first", [True, False])
+def test_after_a_restore_only_a_token_with_a_leaf_of_the_new_root_is_a_later_deletion(is_deleted_first):
+    def story(world):
+        for server in world.cluster.servers.values():
+            server.start()
+        world.wait(4)
+        former = world.kubernetes.give_token(["web"])
+        world.operator.back_up()
+        world.kubernetes.settings = {"secret": CHECKED}
+        world.kubernetes.create(replace(POD))
+        world.kubernetes.start()
+        world.wait(20)
+        world.cluster.begin_anew(world.operator.backups[0].snapshot)
+        world.wait(60)
+        if not is_deleted_first:
+            world.operator.call("PUT", "/v1/connect/ca/revoke", all="true")
+            world.wait(10)
+        stop_signers(world)
+        world.kubernetes.give_token(["web"])
+        start_signers(world)
+        world.operator.call("DELETE", f"/v1/acl/token/{former}")
+
+        result = world.revoke(all="true") if is_deleted_first else world.revoke()
+
+        assert (result["RootIDs"], former in str(result["Warnings"])) == ([], not is_deleted_first)
+
+    play(story)
