@@ -162,7 +162,7 @@ WORDS: Mapping[str, tuple[str, Remedy]] = {
     Reason.PODS_UNSEEN: (
         "the signer cannot see the pods of the Secret, so one of them may never load it",
         outside(
-            "let the signer list and watch pods in that namespace, as the Roles of the present chart do; until then, after "
+            "let the signer list and watch pods in that namespace, as the Roles of the current chart do; until then, after "
             "each revocation, restart the pods that have the Secret with subPath, in a variable, or from an init container"
         ),
     ),

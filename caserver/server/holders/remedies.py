@@ -26,24 +26,23 @@ _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
     "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
 )
+_UNLISTED = f"check that the signer reaches Kubernetes, and has its Role in each namespace; {_LOG}"
 _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Obstacle.WRITE_FAILED: (
         "the signer cannot write the Secret",
-        f"check that the signer has created the Secret, and that no other program changes it; {_LOG}",
+        "read the log of the signer, and let no other program write the Secret",
     ),
     Obstacle.NOT_LOADED: (
         "{pod} has not loaded the Secret",
         (
             "let the program reload it from a mount without subPath, because a variable or the copy of an init container never "
-            "changes; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check"
+            "changes; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check. "
+            "If it hangs in Terminating on a dead node, delete that Node"
         ),
     ),
     Obstacle.CHECK_FAILED: (
         "the signer cannot check {pod}",
-        (
-            "check that the signer reaches Kubernetes and has its Role; with check, also that the node of the pod runs, that "
-            f"its port begins with TLS, and that no NetworkPolicy blocks the signer; if a namespace in check was deleted, correct check; {_LOG}"
-        ),
+        f"check that the pod answers with TLS, and that no NetworkPolicy blocks the signer; {_LOG}",
     ),
     Obstacle.WRONG_CLOCK: ("its new leaf is invalid by the clock of the signer", "set the clock of its node right"),
     Obstacle.NO_LEAF: (
@@ -87,8 +86,13 @@ _OF_UNKNOWN = (
     ),
 )
 
-WHOLE_SIGNER = "the signer and the pods of ALL its Secrets are"
-RETIRE = outside("remove the Secret from the values of the chart or the settings of the signer, and apply that")
+# A signer has its name from the UID of its namespace. Only the operator can tell its successor from that of another cluster.
+_SIGNER_HAS_ENDED = (
+    "only if the signer and the pods of ALL its Secrets are gone for good, or if a new signer in the same Kubernetes "
+    "cluster keeps them all, as after the signer's namespace was created again"
+)
+_WAS_LAST = "only if the signer has no Secret left"  # then no signer reports that the Secret has ended
+_RETIRE = outside("remove the Secret from the values of the chart or the settings of the signer, and apply that")
 _FOR_GOOD = "only if the service has ended for good"  # a deleted host must join again
 
 
@@ -109,11 +113,23 @@ def words_of(finding: FullFinding, host: Host | None = None) -> tuple[str, Remed
         return problem, same.otherwise(remedy, "if it is another agent")
     if finding.is_secret:
         remedy = _with_end_of_secret(finding, remedy, dismissal)
-        dismissal = dismiss_signer(finding.holder)
+        dismissal = _dismiss_signer(finding.holder)
     return problem, _of_absence(finding, host, remedy, dismissal)
 
 
-def dismiss_signer(secret: str) -> Remedy:
+def refusal_of(secret: FullFinding) -> tuple[str, Remedy]:
+    """Return why a Secret cannot be dismissed alone, in words that continue its name, and the remedy."""
+    of_signer = _dismiss_signer(secret.holder)
+    if secret.presence != Presence.CONNECTED:
+        start = outside("start the signer without this Secret").first()
+        return "is a Secret whose signer is out of contact", start.otherwise(of_signer, _SIGNER_HAS_ENDED)
+    if secret.reason == Reason.REMOVED:
+        deletion = outside(f"delete the Secret, and stop its pods; the list then drops {secret.holder} by itself")
+        return "is a Secret that still exists in Kubernetes", deletion
+    return "is a Secret that its signer still has", _RETIRE.first().otherwise(of_signer, _WAS_LAST)
+
+
+def _dismiss_signer(secret: str) -> Remedy:
     """Return the command that dismisses the signer of the holder with this name, with all its Secrets."""
     return run("holders dismiss", SIGNER_OF + short_id(secret, ""))
 
@@ -125,10 +141,9 @@ def _with_end_of_secret(finding: FullFinding, remedy: Remedy, dismissal: Remedy)
     if finding.reason != Obstacle.WRITE_FAILED:
         return remedy
     return (
-        RETIRE.then(dismissal)
-        .given("if its namespace was deleted")
-        .otherwise(outside("apply the chart again, because the signer's Role is gone"), "if it was created again")
-        .otherwise(remedy, "otherwise")
+        remedy.otherwise(outside("apply the chart again"), "if its namespace is new")
+        .otherwise(_RETIRE.then(dismissal), "if the namespace is gone")
+        .otherwise(_dismiss_signer(finding.holder), _WAS_LAST)
     )
 
 
@@ -153,16 +168,16 @@ def dropped_remedy(finding: FullFinding, host: Host | None) -> Remedy:
 
 def _of_absence(finding: FullFinding, host: Host | None, remedy: Remedy, dismissal: Remedy) -> Remedy:
     """Return the remedy for a holder that is silent or out of contact; for any other, the given one."""
-    # A dismissal concerns every service under that ID.
-    whole = WHOLE_SIGNER if finding.is_secret else "the holder with all its services is"
     is_connected = finding.presence == Presence.CONNECTED  # the leader refuses to dismiss it, unless it has no token
     if host and is_shared(host) and finding.reason in _ABSENT and not is_connected:  # it may run as another host
         remedy = end_shared_key(host.name or host.id, host.services, *_leaf_names(host), has_jwt=bool(host.principal))
     elif finding.reason == Reason.NO_TOKEN or (finding.reason in _ABSENT and not is_connected):
         # An agent that has since joined as a host, or that has another state file, has another name.
-        has_token = read_holder(finding.holder).kind is Kind.TOKEN and not finding.is_secret
+        has_token = read_holder(finding.holder).kind is Kind.TOKEN
         moved = " or its agent is listed as current under another name" if has_token else ""
-        remedy = remedy.otherwise(dismissal, f"only if {whole} gone for good{moved}")
+        # A dismissal concerns every service under that ID.
+        has_ended = f"only if the holder with all its services is gone for good{moved}"
+        remedy = remedy.otherwise(dismissal, _SIGNER_HAS_ENDED if finding.is_secret else has_ended)
     elif finding.reason == Reason.SILENT:
         sender = "signer" if finding.is_secret else "agent"
         remedy = outside(
@@ -258,6 +273,8 @@ def _of_secret(finding: FullFinding) -> tuple[str, Remedy] | None:
     if not (finding.is_secret and finding.reason in _OF_SECRETS):
         return None
     problem, remedy = _OF_SECRETS[finding.reason]
+    if finding.reason == Obstacle.CHECK_FAILED and not finding.pod:
+        remedy = _UNLISTED
     pod = f"the pod {finding.pod}" if finding.pod else "its pods"
     return problem.format(pod=pod), outside(remedy.format(restart=_restart(finding, pod)))
 

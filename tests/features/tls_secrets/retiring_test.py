@@ -2,17 +2,15 @@
 
 import re
 import shlex
-from datetime import UTC, datetime
 
 import pytest
 from msgspec.structs import replace
 
 from caserver.client.client import ClientError
-from caserver.health.holders import check_holders
 from caserver.server.holders.findings import FullFinding
 from caserver.server.holders.reasons import WORDS
 from caserver.server.holders.remedies import words_of
-from tests.sim.mesh.tls_secrets.kubernetes import Pod, key_of
+from tests.sim.mesh.tls_secrets.kubernetes import LEASE, Pod, key_of
 from tests.sim.mesh.tls_secrets.world import play
 
 pytestmark = pytest.mark.slow
@@ -33,9 +31,9 @@ def dismiss(world, name):
     return sorted(holder["Service"] for holder in found["Named"])
 
 
-def obey(world, advice):
-    """Type the dismissal in a text."""
-    (name,) = shlex.split(re.search(r"caserver holders dismiss ('[^']+'|\w+)", str(advice))[1])
+def obey(world, advice, after=""):
+    """Type the first dismissal in a text, or the first one after these words."""
+    (name,) = shlex.split(re.search(after + r".*?caserver holders dismiss ('[^']+'|\w+)", str(advice))[1])
     return dismiss(world, name)
 
 
@@ -43,11 +41,6 @@ def refusal(world, name):
     with pytest.raises(ClientError, match="nothing has changed") as caught:
         dismiss(world, name)
     return str(caught.value)
-
-
-def warnings(world):
-    checks = check_holders(world.holders(), datetime.fromtimestamp(world.loop.wall, UTC))
-    return [check for check in checks if check.remedy]
 
 
 def stop_signers(world):
@@ -118,15 +111,15 @@ def test_the_warning_of_a_retired_secret_has_a_remedy_that_ends_it_alone_and_for
             world.api.put(key_of(title), None)
         assert world.revoke(service="web")["RootIDs"] == []
 
-        assert obey(world, warnings(world)[0].remedy) == ["db"]
+        assert obey(world, world.warnings()[0].remedy) == ["db"]
         assert dismiss(world, f"secret {DB}") == []
-        assert obey(world, warnings(world)[0].remedy) == ["mail"]
+        assert obey(world, world.warnings()[0].remedy) == ["mail"]
 
         configure(world, WEB)
         world.cluster.restart()
         world.wait(60)
         result = world.revoke(service="web")
-        assert (result["RootIDs"], warnings(world)) == ([], [])
+        assert (result["RootIDs"], world.warnings()) == ([], [])
 
     play(story)
 
@@ -170,10 +163,140 @@ def test_the_remedy_for_a_deleted_namespace_lets_a_revocation_finish(returns):
             configure(world, WEB)
             assert [obey(world, remedy) for remedy in remedies] == [["db"], ["mail"]]
 
-        assert (world.revoke()["RootIDs"], warnings(world)) == ([], [])
+        assert (world.revoke()["RootIDs"], world.warnings()) == ([], [])
         assert "may still" not in world.told[-1]
 
     play(story)
+
+
+def test_the_remedy_for_a_deleted_namespace_also_works_for_the_last_secrets():
+    def story(world):
+        world.begin({title: SECRETS[title] for title in (DB, MAIL)}, [], secret_delay="5s")
+        world.api.forbidden.add("team")
+        world.api.break_watches()
+        world.wait(30)
+        blocker = world.revoke(service="db")["Blockers"]["Named"][0]
+
+        stop_signers(world)  # the chart has no signer without a Secret
+
+        assert "remove the Secret from" not in refusal(world, blocker["ID"])
+        assert obey(world, blocker["Remedy"], after="no Secret left") == ["db", "mail"]
+        assert world.revoke()["RootIDs"] == []
+
+    play(story)
+
+
+@pytest.mark.parametrize("has_new_token", [False, True])
+def test_a_signer_in_a_new_namespace_hides_nothing_until_the_former_one_is_dismissed(has_new_token):
+    def story(world):
+        begin(world)
+        stop_signers(world)
+        world.api.namespace_uids["caserver"] = world.api.new_uid()
+        world.api.put(LEASE, None)
+        if has_new_token:
+            world.kubernetes.give_token(["web", "db", "mail"])
+        for signer in world.signers:
+            signer.start()
+        world.wait(60)
+        blockers = world.revoke(service="web")["Blockers"]["Named"]
+        assert len(blockers) == len(SECRETS)
+
+        assert obey(world, blockers[0]["Remedy"], after="a new signer in the same") == ["db", "mail", "web"]
+
+        assert (world.revoke()["RootIDs"], world.accepting_thief()) == ([], [])
+
+    play(story)
+
+
+def test_one_of_two_secrets_of_a_service_ends_by_its_deletion():
+    def story(world):
+        other = "shop/other-tls"
+        world.begin({WEB: SECRETS[WEB], other: SECRETS[WEB]}, [], secret_delay="5s")
+        configure(world, WEB)
+        (holder,) = world.holders()["Unverified"]["Named"]
+        assert (holder["Holder"], holder["Reason"]) == (f"secret {other}", "Removed")
+
+        for advice in (holder["Remedy"], refusal(world, holder["Holder"])):
+            assert "delete the Secret" in advice
+            assert not re.search("holders dismiss|remove the Secret from", advice)
+        world.api.put(key_of(other), None)
+
+        world.until(lambda: other not in str(world.holders()), 10)
+
+    play(story)
+
+
+def test_of_two_signers_with_one_token_a_dismissal_ends_only_the_named_one():
+    def story(world):
+        begin(world)
+        configure(world, DB, MAIL)
+        stop_signers(world)
+        world.api.namespace_uids["caserver"] = world.api.new_uid()
+        world.kubernetes.settings["secret"] = {WEB: SECRETS[WEB]}
+        for signer in world.signers:
+            signer.start()
+        world.wait(30)
+        stop_signers(world)
+
+        assert dismiss(world, f"signer of secret {DB}") == ["db", "mail"]
+        assert [holder["Service"] for holder in world.holders()["Blockers"]["Named"]] == ["web"]
+
+    play(story)
+
+
+def test_the_token_of_a_signer_with_one_secret_names_that_signer():
+    def story(world):
+        world.begin({WEB: SECRETS[WEB]}, [])
+        stop_signers(world)
+
+        assert dismiss(world, world.accessor) == ["web"]
+
+    play(story)
+
+
+def test_the_record_of_a_dismissal_tells_a_secret_from_its_signer():
+    def story(world):
+        begin(world)
+        configure(world, WEB, DB)
+        stop_signers(world)
+
+        assert dismiss(world, f"secret {MAIL}") == ["mail"]
+        assert dismiss(world, f"signer of secret {DB}") == ["db", "web"]
+
+        trail = str(world.operator.call("GET", "/v1/operator/audit").json())
+        assert {*re.findall(r"(signer of )?secret \w+/(mail)?", trail)} == {("", "mail"), ("signer of ", "")}
+
+    play(story)
+
+
+def test_a_secret_that_a_withdrawal_has_left_behind_keeps_its_own_remedy():
+    def story(world):
+        begin(world)
+        stop_signers(world)
+        world.may_harm = True
+        world.revoke(service="web", force=True)
+
+        advice = [str(check.remedy) for check in world.warnings()]
+
+        assert advice
+        assert all("check that the signer runs" in each for each in advice)
+
+    play(story)
+
+
+@pytest.mark.parametrize(
+    ("workload", "words"),
+    [
+        ("job/report", "let the pod shop/a finish"),
+        ("deployment/web", "rollout restart deployment/web"),
+        ("", "replace the pod shop/a"),
+        ("deployment/web", "delete that Node"),
+    ],
+)
+def test_the_remedy_for_a_copy_fits_its_workload(workload, words):
+    finding = FullFinding("web", f"secret {WEB}", "NotLoaded", is_secret=True, pod="shop/a", workload=workload)
+
+    assert words in str(words_of(finding)[1])
 
 
 @pytest.mark.parametrize("reason", WORDS)

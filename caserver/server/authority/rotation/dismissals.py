@@ -18,7 +18,8 @@ from caserver.server.holders.findings import Group, in_order
 from caserver.server.holders.holding import Holding, Process
 from caserver.server.holders.identity import SIGNER_OF, Holder, short_id
 from caserver.server.holders.reasons import Reason
-from caserver.server.holders.remedies import RETIRE, WHOLE_SIGNER, dismiss_signer
+from caserver.server.holders.remedies import refusal_of
+from caserver.server.holders.reported import secret_of
 from caserver.server.operations.revocation import DismissHolders, HoldersDismissed
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.revocation_commands import DismissProcesses
@@ -112,8 +113,10 @@ def _retired(present: Sequence[Holding], secrets: Sequence[Holding], shown: str)
     left = [holding for holding in present if id(holding) in chosen]
     found = [(holding, process) for holding, process in out_of_contact(left) if process.retired is Reason.REMOVED]
     if left and not found:
-        remedy = RETIRE.first().otherwise(dismiss_signer(left[0].name), f"only if {WHOLE_SIGNER} gone for good")
-        raise Conflict(f'"{shown}" is a Secret that its signer still has, so nothing has changed').with_remedy(remedy)
+        process = left[0].processes[0]  # that of the latest report
+        is_abandoned = (secret := secret_of(process.report)) and secret.is_abandoned
+        problem, remedy = refusal_of(finding_of(left[0], process, Reason.REMOVED if is_abandoned else Reason.AWAY))
+        raise Conflict(f'"{shown}" {problem}, so nothing has changed').with_remedy(remedy)
     return found
 
 
