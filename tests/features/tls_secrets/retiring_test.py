@@ -276,7 +276,11 @@ def test_a_secret_that_a_withdrawal_has_left_behind_keeps_its_own_remedy():
         world.may_harm = True
         world.revoke(service="web", force=True)
 
-        advice = [str(check.remedy) for check in world.warnings()]
+        found = world.holders()
+        found["Holders"][0]["IsAtRisk"] = False  # as for a Secret that the servers know only by its leaf
+        found["AtRisk"] -= 1
+
+        advice = [check.remedy for check in world.warnings(found)]
 
         assert advice
         assert all("check that the signer runs" in each for each in advice)

@@ -98,9 +98,9 @@ class SecretWorld(world.World):
     def holders(self) -> dict:
         return self.operator.call("GET", "/v1/connect/ca/holders").json()
 
-    def warnings(self) -> list[Check]:
+    def warnings(self, holders: dict | None = None) -> list[Check]:
         """Return the findings of ``status`` and ``doctor`` on the holders."""
-        checks = check_holders(self.holders(), datetime.fromtimestamp(self.loop.wall, UTC))
+        checks = check_holders(holders or self.holders(), datetime.fromtimestamp(self.loop.wall, UTC))
         return [check for check in checks if check.remedy]
 
     def revoke(self, *, force: bool = False, pause: Callable[[float], None] | None = None, **flags: str) -> dict:
