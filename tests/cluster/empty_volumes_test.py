@@ -1,6 +1,7 @@
 """Servers that Kubernetes restarts on empty volumes. ``scripts/kube`` does the same with the chart and a kubelet."""
 
 import json
+import re
 import shutil
 from functools import partial
 
@@ -24,7 +25,7 @@ def values_to_change(node):
         return checks if {check["Code"] for check in checks} <= {"", "NotForProduction"} else None
 
     remedies = [check["Remedy"] for check in wait_for("all servers to answer", settled) if "volume" in check["Result"]]
-    return [remedy.split()[1] for remedy in remedies]
+    return [re.search(r"servers\.\w+", remedy)[0] for remedy in remedies]
 
 
 def restart(cluster, *nodes, environ, flags=(), empty=False):
@@ -85,6 +86,30 @@ def test_the_state_of_one_survivor_outlasts_all_volumes(cluster, tmp_path):
     cluster.wait_ready()
     assert survivor.get("/v1/connect/ca/roots").json()["ActiveRootID"] == root
     assert (cli(survivor, "tokens", token=token).returncode, cli(survivor, "tokens").returncode) == (0, 1)
+
+    assert "before the restore still work" in cli(survivor, "status", token=token).stdout
+    assert cli(survivor, "tokens", "replace", f"-token-file={token_file}", token="").returncode == 0
+    assert "before the restore still work" not in cli(survivor, "status", token=token_file.read_text().strip()).stdout
+
+
+@pytest.mark.parametrize("joins", [True, False])
+def test_a_server_that_restores_the_old_backup_again_joins_if_it_may(cluster, tmp_path, joins):
+    first, node, _ = cluster
+    assert cli(first, "backup", str(tmp_path / "backup.snap")).returncode == 0
+    pod = {"environ": IN_POD | (JOINS if joins else {}), "flags": [f"-restore={tmp_path}/backup.snap"]}
+    restart(cluster, *cluster, empty=True, **pod)
+    cluster.wait_ready()
+    assert cli(first, "policies", "create", "-name=later", '-rules=operator = "read"').returncode == 0
+
+    restart(cluster, node, empty=True, **pod)
+    assert node.exit_code() == 1
+    cluster.start(node)
+
+    if joins:
+        cluster.wait_for_log("promoted to voter", node)
+        assert "later" in cli(node, "policies", "-stale").stdout
+    else:
+        assert node.exit_code() == 1
 
 
 def test_a_server_that_may_not_join_names_its_runbook(cluster):
