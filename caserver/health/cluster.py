@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 _HANGS_AFTER = 5.0  # seconds of silence after which `ready` of the leader advises a restart, too
 _UNSTABLE = "LinkUnstable"
+_ALL_READY = "when all servers are ready"  # otherwise the rollout would stop a second one
 _NO_CHART = "without the chart"
 _SERVERS_MIN = 3
 _HOSTS_NAMED = 3
@@ -230,10 +231,14 @@ def check_logins(risks: Iterable[LoginRisk]) -> list[Check]:
     ]
 
 
-def check_inherited_tokens(tokens: Sequence[ManagementToken]) -> list[Check]:
-    """Warn if a new cluster has a management token of its own, and still accepts those of its backup."""
+def check_inherited_tokens(tokens: Sequence[ManagementToken], conditions: Sequence[Condition]) -> list[Check]:
+    """Warn if a new cluster has a management token of its own, and still accepts those of its backup.
+
+    Pods get no token of their own with a restore, so there the warning lasts until an operator has made one.
+    """
     old = [token.accessor_id for token in tokens if token.is_restored]
-    if not (old and any(token.is_initial and not token.is_restored for token in tokens)):
+    awaits_own = len(old) == len(tokens) and any(condition.empty_start for condition in conditions)
+    if not (old and (awaits_own or any(token.is_initial and not token.is_restored for token in tokens))):
         return []
     problem = f"management tokens from before the restore still work: {first_few(old)}"
     return [finding("TokensInherited", "tokens", problem)]
@@ -311,14 +316,16 @@ def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condi
             "pods with empty volumes would begin with the restored backup again, and forget all later changes",
             outside(
                 "remove servers.restoreFrom from the values of the chart, keep servers.joinExisting true, and upgrade all pods"
-            ).otherwise(outside("remove the flag -restore, and roll the change out"), _NO_CHART),
+            )
+            .given(_ALL_READY)
+            .otherwise(outside("remove the flag -restore, and roll the change out"), _NO_CHART),
         )
     elif EmptyStart.NEW_CA in starts:
         yield (
             "a pod with an empty volume could not join, and pods that all have empty volumes would begin a new CA",
-            outside("set servers.joinExisting to true in the values of the chart, and upgrade all pods").otherwise(
-                outside("set join_existing = true in servers.hcl, and roll the change out"), _NO_CHART
-            ),
+            outside("set servers.joinExisting to true in the values of the chart, and upgrade all pods")
+            .given(_ALL_READY)
+            .otherwise(outside("set join_existing = true in servers.hcl, and roll the change out"), _NO_CHART),
         )
 
 

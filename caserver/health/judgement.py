@@ -94,7 +94,7 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         ),
         *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
         *check_lost_hosts(facts.lost_hosts),
-        *cluster.check_inherited_tokens(facts.tokens),
+        *cluster.check_inherited_tokens(facts.tokens, facts.conditions),
         *cluster.check_logins(facts.login_risks),
         *check_issuer(facts.issuer),
         *cluster.check_cleanups(facts.cleanups, facts.problems_of_ca),
