@@ -53,10 +53,10 @@ spec:
             - name: CASERVER_JOIN_EXISTING
               value: "true"
             {{- else }}
-            # Only a new CA gets the first management token.
+            # Only a new CA needs the first management token. A rollback must also work after its Secret was deleted.
             - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
               valueFrom:
-                secretKeyRef: {name: caserver-management, key: management.token}
+                secretKeyRef: {name: caserver-management, key: management.token, optional: true}
             # The chart of 0.5.0 has created this ConfigMap. Unlike a value, it takes effect without a rollout.
             - name: CASERVER_JOIN_EXISTING
               valueFrom:
