@@ -189,7 +189,7 @@ def _limits(report: RevocationStatus) -> list[str]:
     if holders := unserved(report):
         start = "An" if found else "But an"
         found.append(
-            f"{start} agent has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}."
+            f"{start} agent or signer has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}."
         )
     if holders := [holder for holder in doubtful(report.get("Unverified")) if holder["Reason"] == "PodsUnseen"]:
         start = "The" if found else "But the"

@@ -21,7 +21,7 @@ from caserver.server.state.stored.login import Host
 from caserver.server.state.views.contacts import is_shared
 
 _LOG = "the log of the signer has the error"
-_START = "check that the signer runs, has a valid token, and reaches the servers and Kubernetes"
+_START = "check that the signer runs and has a valid token; if it runs, its log has the cause and the remedy"
 _UNSEEN = (
     "the Secret is written, but no check has seen the roots in {pod}",
     "a check needs an open port that asks for client certificates; if the program does not reload the Secret, {restart}",
