@@ -245,6 +245,7 @@ def _steal_server(node: Node) -> None:
     said = node.run(f"{revoke} 2>&1", _REVOCATION_SECONDS)
     print(said, flush=True)
     require_shown(revoke, said)
+    require("keep valid leaves" not in said, "revoke warns of a token that was deleted before it began")
     type_steps(node, save)
 
     require((as_shop(), with_old_ca()) == ("400", "000"), "the stolen leaf or the former HTTPS CA still works")
