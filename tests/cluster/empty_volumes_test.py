@@ -88,28 +88,18 @@ def test_the_state_of_one_survivor_outlasts_all_volumes(cluster, tmp_path):
     assert (cli(survivor, "tokens", token=token).returncode, cli(survivor, "tokens").returncode) == (0, 1)
 
     assert "before the restore still work" in cli(survivor, "status", token=token).stdout
-    assert cli(survivor, "tokens", "replace", f"-token-file={token_file}", token="").returncode == 0
+    assert cli(survivor, "tokens", "replace", "-delete-others", f"-token-file={token_file}", token="").returncode == 0
     assert "before the restore still work" not in cli(survivor, "status", token=token_file.read_text().strip()).stdout
 
 
-@pytest.mark.parametrize("joins", [True, False])
-def test_a_server_that_restores_the_old_backup_again_joins_if_it_may(cluster, tmp_path, joins):
-    first, node, _ = cluster
-    assert cli(first, "backup", str(tmp_path / "backup.snap")).returncode == 0
-    pod = {"environ": IN_POD | (JOINS if joins else {}), "flags": [f"-restore={tmp_path}/backup.snap"]}
-    restart(cluster, *cluster, empty=True, **pod)
-    cluster.wait_ready()
-    assert cli(first, "policies", "create", "-name=later", '-rules=operator = "read"').returncode == 0
+def test_a_server_whose_backup_is_gone_joins_only_if_it_may(cluster, tmp_path):
+    node, flags = cluster.node("n2"), [f"-restore={tmp_path}/deleted.snap"]
+    restart(cluster, node, environ=IN_POD, flags=flags, empty=True)
+    assert (node.exit_code(), "name a snapshot that this user can read" in node.log) == (1, True)
 
-    restart(cluster, node, empty=True, **pod)
-    assert node.exit_code() == 1
-    cluster.start(node)
+    restart(cluster, node, environ=IN_POD | JOINS, flags=flags)
 
-    if joins:
-        cluster.wait_for_log("promoted to voter", node)
-        assert "later" in cli(node, "policies", "-stale").stdout
-    else:
-        assert node.exit_code() == 1
+    cluster.wait_for_log("promoted to voter", node)
 
 
 def test_a_server_that_may_not_join_names_its_runbook(cluster):

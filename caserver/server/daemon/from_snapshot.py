@@ -79,6 +79,11 @@ def begin_from_snapshot(
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
             return None
+        if config.join_existing and snapshot is None and not exists(file):  # in a pod, only a rollout removes the flag
+            _log.warning(
+                "ignored -restore", reason=f"there is no file {file}, so this server joins because of join_existing"
+            )
+            return None
         meta, datacenter, saved = snapshot or _read(file, config, keyring)
         # No clock and no name of a file: all servers must compute the same bytes.
         state = restored_state(CAState(raised_to=HIGHEST_LEVEL), saved(TakeoverKeys(keyring)), 0)

@@ -45,10 +45,6 @@ _EARLIER_MIGRATION = (
 )
 
 
-class LogLost(Corrupt):
-    """This server is about to form a cluster that has long had a leader."""
-
-
 class Members:
     """The stage of this server and of each peer; one for each engine, without I/O of its own."""
 
@@ -331,10 +327,10 @@ class Members:
     # -- getting a vote
 
     def try_to_form(self, peer: str) -> None:
-        """Give this empty server a vote if all servers are new; LogLost if the report of ``peer`` shows an old cluster."""
+        """Give this empty server a vote if all servers are new; Corrupt if the report of ``peer`` shows an old cluster."""
         if self.peers[peer].stage is Stage.MEMBER:
             found = "holds no log" if self.origin == FIRST_INDEX else "holds an import and no later entry"
-            raise LogLost(
+            raise Corrupt(
                 f"the data directory of this server {found}, but {peer} is a member of a cluster that lists this server. "
                 "If data_dir was changed or its disk is not mounted, correct the path or mount "
                 "the disk; if its disk was lost or replaced, start it with -rejoin, as in `caserver help lost-server`. "

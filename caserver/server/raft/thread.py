@@ -31,7 +31,6 @@ from caserver.server.raft.elections import Timing
 from caserver.server.raft.engine import SNAPSHOT_EVERY, Engine, Proposal
 from caserver.server.raft.links.streams import Address, Streams
 from caserver.server.raft.mailbox import Answers, Mailbox, settle
-from caserver.server.raft.members import LogLost
 from caserver.server.raft.messages import Message
 from caserver.server.raft.ports import (
     ChangeOutcome,
@@ -60,11 +59,6 @@ _STOPPED = "this Raft server has stopped"
 _SWITCH_SECONDS = 0.0005
 _WRITING_SECONDS = 0.02  # between two looks at a snapshot that is being written
 _GRACE_SECONDS = 1.0  # an answer may arrive so much later than its deadline, because it comes from another loop
-
-_JOINS_NEXT = (
-    "this server has restored a backup, but its cluster already runs with later changes; start it again, and it joins the "
-    "cluster because of join_existing. Then remove -restore"
-)
 
 _log = structlog.get_logger("caserver.raft.thread")
 
@@ -410,11 +404,6 @@ class RaftThread[Command, State, Result]:
         upkeep = asyncio.get_running_loop().create_task(self._keep_up(log, disk, stored))
         try:
             await self._until_quit(log)
-        except LogLost as exc:
-            if not (settings.join_existing and data.marker.restored):
-                raise
-            data.mark_rejoining()  # the directory was empty before -restore, so ``join_existing`` applies
-            raise Corrupt(_JOINS_NEXT) from exc
         finally:
             upkeep.cancel()
             log.stop()

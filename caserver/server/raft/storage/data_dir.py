@@ -230,10 +230,6 @@ class DataDir:
         """Keep this server from starting again, durable on return. OSError."""
         self._store(replace(self.marker, removed=True))
 
-    def mark_rejoining(self) -> None:
-        """Let the next start be that of a learner, as with -rejoin; durable on return. OSError."""
-        self._store(replace(self.marker, rejoining=True))
-
     def mark_initialised(self, since: int = 0) -> None:
         """Give this server a vote, durable on return and before the vote counts anywhere. OSError."""
         if self.marker.rejoining:
