@@ -234,11 +234,11 @@ def check_logins(risks: Iterable[LoginRisk]) -> list[Check]:
 def check_inherited_tokens(tokens: Sequence[ManagementToken], conditions: Sequence[Condition]) -> list[Check]:
     """Warn if a new cluster has a management token of its own, and still accepts those of its backup.
 
-    Pods get no token of their own with a restore, so there the warning lasts until an operator has made one.
+    Pods get no token of their own, so their warning lasts while they have the flag -restore.
     """
     old = [token.accessor_id for token in tokens if token.is_restored]
-    awaits_own = len(old) == len(tokens) and any(condition.empty_start for condition in conditions)
-    if not (old and (awaits_own or any(token.is_initial and not token.is_restored for token in tokens))):
+    is_restoring = any(condition.empty_start is EmptyStart.BACKUP for condition in conditions)
+    if not (old and (is_restoring or any(token.is_initial and not token.is_restored for token in tokens))):
         return []
     problem = f"management tokens from before the restore still work: {first_few(old)}"
     return [finding("TokensInherited", "tokens", problem)]
@@ -313,7 +313,7 @@ def _lacks_of_servers(settings: Mapping[str, object], conditions: Sequence[Condi
     starts = {condition.empty_start for condition in conditions}
     if EmptyStart.BACKUP in starts:
         yield (
-            "pods with empty volumes would begin with the restored backup again, and forget all later changes",
+            "pods still have the flag -restore, so empty volumes could bring an old backup back",
             outside(
                 "remove servers.restoreFrom from the values of the chart, keep servers.joinExisting true, and upgrade all pods"
             )

@@ -77,7 +77,7 @@ def _recover(node: Node, traffic: Traffic) -> None:
     node.run(f"{_KUBECTL} delete configmap caserver-initialized; cp secrets/management.token ../first.token")
     type_steps(node, blocks(f"{HELM_GUIDE}#start-the-servers")[-1])
     before = chart.keys(node)
-    type_steps(node, blocks(f"{HELM_GUIDE}#prepare-for-production")[0])
+    type_steps(node, steps(f"{HELM_GUIDE}#prepare-for-production"))
     losses: dict[str, Callable[[Node], None]] = {
         "the loss of one volume": _lose_one_volume,
         "the loss of the majority": _lose_majority,
@@ -152,14 +152,14 @@ def _lose_one_volume(node: Node) -> None:
 
 
 def _restore(node: Node) -> None:
-    check, give, replace, remove, end_tokens = blocks("guides/restore.md#in-kubernetes")
+    check, give, replace, end_tokens, remove = blocks("guides/restore.md#in-kubernetes")
     type_steps(node, [*check, *give, *replace])
     await_tunnel(node)
     require("servers.restoreFrom" in _doctor(node), "doctor does not warn that the backup could return")
-    _lose_one_volume(node)
+    type_steps(node, [*end_tokens, remove[-1]])
+    _lose_one_volume(node)  # while the value is still set
     type_steps(node, remove)
     await_tunnel(node)
-    type_steps(node, end_tokens)
 
 
 def _lose_majority(node: Node) -> None:
@@ -177,7 +177,7 @@ def _lose_majority(node: Node) -> None:
 def _lose_all_volumes(node: Node) -> None:
     """Restore an automatic backup that has left the cluster."""
     index = int(node.run("caserver backup now.snap -format=json | jq .Index"))
-    (copy,) = blocks(f"{HELM_GUIDE}#prepare-for-production")[1]
+    (copy,) = steps(f"{HELM_GUIDE}#copy-the-backups")
     newest = (
         'cp "$(ls backups/* | tail -n 1)" backup.snap; caserver backup inspect -format=json backup.snap | jq .Index'
     )
