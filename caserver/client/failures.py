@@ -13,9 +13,7 @@ from caserver.errors import ErrorCode, known_code
 
 # The address replaces that of the environment, where the same failure would follow.
 PRINT_CA = "with tls.auto, `caserver cluster https-ca -http-addr=http://127.0.0.1:8500` on a server prints it (8500 is ports.http)"
-NOT_PLAIN = (
-    "is this a plain HTTP address? For HTTPS use https://host:port. If it is a tunnel, check that its server runs, and open it again"
-)
+NOT_PLAIN = "is this a plain HTTP address? For HTTPS use https://host:port. If it is a tunnel, check that its server runs, and open it again"
 # With TLS 1.3, a server refuses a client certificate only after the client has finished its handshake.
 HUNG_UP = (
     "if each request ends so, the server may demand a client certificate (verify_incoming): give -client-cert and "

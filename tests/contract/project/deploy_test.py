@@ -123,7 +123,7 @@ def in_pods(secrets: Path) -> Iterator[Container]:
             for mount in each["volumeMounts"]:
                 source, path = sources.get(mount["name"], {}), mount["mountPath"]
                 given = source.get("secret") or source.get("configMap")
-                if given is None:
+                if given is None or given.get("optional"):
                     directories.append(path)
                     continue
                 content = (

@@ -53,7 +53,7 @@ spec:
             - name: CASERVER_JOIN_EXISTING
               value: "true"
             {{- else }}
-            # Only a new CA needs the first management token. A rollback must also work after its Secret was deleted.
+            # Only a new CA needs the first management token. The guide deletes its Secret afterwards.
             - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
               valueFrom:
                 secretKeyRef: {name: caserver-management, key: management.token, optional: true}
