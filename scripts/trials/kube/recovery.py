@@ -136,7 +136,8 @@ def _empty_volumes(node: Node, *numbers: int) -> None:
     pods = " ".join(f"caserver-{number}" for number in numbers)
     node.say(f"the volumes of {pods} are lost")
     node.run(f"{_KUBECTL} delete pvc {pods.replace('caserver', 'data-caserver')} --wait=false")
-    node.run(f"{_KUBECTL} delete pod {pods}")
+    # With several pods, kubectl can miss a deletion, and then waits for the end of the new pod with that name.
+    node.run(f"{_KUBECTL} delete pod {pods} --wait={str(len(numbers) == 1).lower()}")
 
 
 def _await_healed(node: Node) -> None:
