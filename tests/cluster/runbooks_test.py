@@ -50,7 +50,8 @@ def servers(tmp_path):
 
 
 def test_the_runbook_for_a_stolen_server_has_at_most_15_commands():
-    commands = [*steps(RUNBOOK), *re.findall(r"`((?:caserver|systemctl|vault) [^`]+)`", page(RUNBOOK))]
+    for_hosts = page(RUNBOOK).partition("\n## In Kubernetes\n")[0]  # an operator follows only one of the two ways
+    commands = [*steps(f"{RUNBOOK}#steps"), *re.findall(r"`((?:caserver|systemctl|vault) [^`]+)`", for_hosts)]
 
     assert len(commands) <= 15
     assert not re.search(r"[;|&]", "".join(commands)), "a line has more than one command"
