@@ -5,6 +5,7 @@ A report lacks ``Blockers``, ``Skipped``, ``Unverified`` and ``CutOff`` while a 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from caserver.cli.ca.blockers import last_resort, revocation_blockers, unreached, way_past
@@ -174,35 +175,28 @@ def warning_line(note: Note) -> str:
 
 def _limits(report: RevocationStatus) -> list[str]:
     """Return the sentences that say who may still accept the stolen leaves."""
-    found = []
-    if report["ValidUntil"]:
-        found.append(f"The stolen leaves may still work until {report['ValidUntil']}.")
-    elif _has_cut_off(report):
-        found.append("But some holders are cut off, and may still accept the stolen leaves.")
-    elif report["HoldersBehind"]:
-        found.append("But the skipped holders may accept the stolen leaves until they return.")
-    if holders := without_reload(report):
-        start = "Nothing" if found else "But nothing"
-        found.append(
-            f"{start} shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}."
-        )
-    if holders := unserved(report):
-        start = "An" if found else "But an"
-        found.append(
-            f"{start} agent or signer has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}."
-        )
-    if holders := [holder for holder in doubtful(report.get("Unverified")) if holder["Reason"] == "PodsUnseen"]:
-        start = "The" if found else "But the"
-        found.append(
-            f"{start} signer cannot see the pods of these Secrets, so one with an old copy may accept the stolen leaves: {titles(holders)}."
-        )
-    if lost := next((note for note in reversed(warnings_of(report)) if note.code is NoteCode.HOSTS_LOST), None):
-        start = "The" if found else "But the"
-        found.append(
-            f"{start} hosts that a restore has lost are cut off, unless they have joined again: {first_few([*lost.names('hosts')])}."
-        )
+    found = [f"The stolen leaves may still work until {report['ValidUntil']}."] if report["ValidUntil"] else []
+    for clause in _exceptions(report):
+        found.append(f"{clause[0].upper()}{clause[1:]}." if found else f"But {clause}.")
     when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
     return found or [f"Services refuse the stolen leaves{when}."]
+
+
+def _exceptions(report: RevocationStatus) -> Iterator[str]:
+    """Yield a clause for each kind of holder that the revocation may not have reached."""
+    if not report["ValidUntil"]:
+        if _has_cut_off(report):
+            yield "some holders are cut off, and may still accept the stolen leaves"
+        elif report["HoldersBehind"]:
+            yield "the skipped holders may accept the stolen leaves until they return"
+    if holders := without_reload(report):
+        yield f"nothing shows that these programs reload, so they may still accept the stolen leaves: {titles(holders)}"
+    if holders := unserved(report):
+        yield f"an agent or signer has stopped serving these programs, so they may accept the stolen leaves if they still run: {titles(holders)}"
+    if holders := [holder for holder in doubtful(report.get("Unverified")) if holder["Reason"] == "PodsUnseen"]:
+        yield f"the signer cannot see the pods of these Secrets, so one with an old copy may accept the stolen leaves: {titles(holders)}"
+    if lost := next((note for note in reversed(warnings_of(report)) if note.code is NoteCode.HOSTS_LOST), None):
+        yield f"the hosts that a restore has lost are cut off, unless they have joined again: {first_few([*lost.names('hosts')])}"
 
 
 def _unchecked(report: RevocationStatus) -> list[str]:

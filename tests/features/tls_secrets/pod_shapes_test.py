@@ -1,4 +1,4 @@
-"""Which pods keep a copy of a Secret, and since when."""
+"""The time at which a pod has copied a Secret, for each shape of pod."""
 
 from math import inf
 
