@@ -57,7 +57,7 @@ spec:
           env:
             - name: CASERVER_ACL_TOKENS_INITIAL_MANAGEMENT
               valueFrom:
-                secretKeyRef: {name: caserver-management, key: management.token, optional: true}
+                secretKeyRef: {name: caserver-management, key: management.token}
             # This optional ConfigMap overrides join_existing in servers.hcl. It takes effect without a rollout.
             - name: CASERVER_JOIN_EXISTING
               valueFrom:

@@ -75,6 +75,8 @@ def without_differences(manifest: dict[str, Any]) -> dict[str, Any]:
             parent[key] = [each for each in parent[key] if each == "config" or each["name"] != "restore"]
         container["image"] = container["image"].removesuffix(f":{release()}")
         container.pop("imagePullPolicy", None)
+        for variable in container.get("env", ()):  # only the guide of the chart deletes the first token
+            variable["valueFrom"].get("secretKeyRef", {}).pop("optional", None)
     return manifest
 
 
