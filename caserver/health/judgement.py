@@ -85,6 +85,8 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         *_check_expiry(facts, reported),
         *(cluster.check_secret(facts.keyring) if facts.keyring else ()),
         *cluster.check_names(facts.services),
+        # In pods, the remedy of the next check also ends this warning.
+        *cluster.check_inherited_tokens(facts.tokens, facts.conditions),
         *(
             cluster.check_production(
                 facts.health, facts.settings, facts.conditions, signs_for_anybody=facts.signs_for_anybody
@@ -94,7 +96,6 @@ def judge(facts: Facts, *, with_key_exchange: bool = False) -> Judgement:
         ),
         *(cluster.check_hosts(facts.hosts, has_presence=facts.level >= holders.FINISHING_LEVEL) if facts.hosts else ()),
         *check_lost_hosts(facts.lost_hosts),
-        *cluster.check_inherited_tokens(facts.tokens, facts.conditions),
         *cluster.check_logins(facts.login_risks),
         *check_issuer(facts.issuer),
         *cluster.check_cleanups(facts.cleanups, facts.problems_of_ca),
