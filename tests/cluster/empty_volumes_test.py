@@ -87,7 +87,8 @@ def test_the_state_of_one_survivor_outlasts_all_volumes(cluster, tmp_path):
     assert survivor.get("/v1/connect/ca/roots").json()["ActiveRootID"] == root
     assert (cli(survivor, "tokens", token=token).returncode, cli(survivor, "tokens").returncode) == (0, 1)
 
-    assert "before the restore still work" in cli(survivor, "status", token=token).stdout
+    said = cli(survivor, "status", token=token).stdout
+    assert said.index("before the restore still work") < said.index("flag -restore"), "that flag ends the warning"
     assert cli(survivor, "tokens", "replace", "-delete-others", f"-token-file={token_file}", token="").returncode == 0
     assert "before the restore still work" not in cli(survivor, "status", token=token_file.read_text().strip()).stdout
 
@@ -100,6 +101,32 @@ def test_a_server_whose_backup_is_gone_joins_only_if_it_may(cluster, tmp_path):
     restart(cluster, node, environ=IN_POD | JOINS, flags=flags)
 
     cluster.wait_for_log("promoted to voter", node)
+
+
+def test_a_restore_that_one_server_has_missed_ends_by_its_advice(cluster, tmp_path):
+    *others, late = cluster
+    backup, starts = tmp_path / "backup.snap", partial(restart, cluster, environ=IN_POD | JOINS, empty=True)
+    assert cli(late, "backup", str(backup)).returncode == 0
+    cluster.kill(late)
+    starts(*others, flags=[f"-restore={backup}"])
+
+    starts(late, flags=[f"-restore={tmp_path}/missing.snap"])
+
+    wait_for("the advice", partial(next_step, others[0], f"empty the data directory of {late.name}; then start"))
+    own = "empty the data directory of this server"
+    wait_for("its own advice", lambda: own in " ".join(cli(late, "doctor").stdout.split()) or None)
+    starts(late, flags=[f"-restore={backup}"])
+    cluster.wait_ready()
+
+
+def test_a_single_server_whose_backup_is_gone_has_nobody_to_join(tmp_path):
+    with Cluster(tmp_path, ["n1"]) as cluster:
+        (node,) = cluster
+        node.environ, node.extra = IN_POD | JOINS, [f"-restore={tmp_path}/deleted.snap"]
+
+        cluster.start(node)
+
+        assert (node.exit_code(), "name a snapshot that this user can read" in node.log) == (1, True)
 
 
 def test_a_server_that_may_not_join_names_its_runbook(cluster):

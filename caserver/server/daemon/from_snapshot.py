@@ -79,7 +79,8 @@ def begin_from_snapshot(
             reason = "the server rejoins a cluster" if config.rejoin else "the data directory has data"
             _log.warning("ignored -restore", reason=f"{reason}; remove the flag" if backups is None else reason)
             return None
-        if config.join_existing and snapshot is None and not exists(file):  # in a pod, only a rollout removes the flag
+        has_others = bool(config.peers.keys() - {config.node_name})
+        if config.join_existing and has_others and not exists(file):  # in a pod, only a rollout removes the flag
             _log.warning(
                 "ignored -restore", reason=f"there is no file {file}, so this server joins because of join_existing"
             )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from caserver.health.faults import Fault
 from caserver.health.links import LinkFault, repair_links
 from caserver.remedies import Remedy, outside, runbook
@@ -29,7 +31,7 @@ def obstacle(members: Members) -> Fault | None:
     if members.stage is Stage.LEARNER:
         if not _nobody_has_entries(members):
             return None
-        return _not_resumed({"this server": ""}) if _has_import(members) else _NOTHING_TO_REJOIN
+        return _not_resumed({"this server": ""}, ["this server"]) if _has_import(members) else _NOTHING_TO_REJOIN
     needed = {Stage.EMPTY: WITHOUT_ENTRIES, Stage.FORMING: WITH_VOTE}.get(members.stage)
     if needed is None:
         return None
@@ -42,7 +44,8 @@ def obstacle(members: Members) -> Fault | None:
     index, latest = max(((view.snapshot_index, peer) for peer, view in views.items()), default=(0, ""))
     if not missing and index > members.origin:
         missing = {latest: "it has the most recent state"}
-    return _not_resumed(missing) if missing else None
+    learners = [peer for peer in missing if views[peer].stage is Stage.LEARNER and _nobody_has_entries(members)]
+    return _not_resumed(missing, learners) if missing else None
 
 
 def _with_link_faults(members: Members, missing: dict[str, str], faults: dict[str, LinkFault]) -> Fault:
@@ -60,11 +63,13 @@ def _start(missing: dict[str, str], how: str = _AS_NEW) -> Remedy:
     return outside(f"start {', '.join(missing)} {how}, and check that the servers reach each other")
 
 
-def _not_resumed(missing: dict[str, str]) -> Fault:
-    remedy = (
-        _start(missing, _SAME_STATE)
-        .otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong")
-        .otherwise(runbook("lost-majority"), "only if the data of a server is lost")
+def _not_resumed(missing: dict[str, str], learners: Sequence[str]) -> Fault:
+    """The ``learners`` have begun to join without the state, so they would ignore a backup."""
+    start = _start(missing, _SAME_STATE)
+    if learners:
+        start = outside(f"empty the data directory of {', '.join(learners)}").then(start)
+    remedy = start.otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong").otherwise(
+        runbook("lost-majority"), "only if the data of a server is lost"
     )
     return Fault("NotFounded", _NOT_RESUMED + _listed(missing), remedy)
 
