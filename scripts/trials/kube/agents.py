@@ -30,12 +30,7 @@ _AUTH_METHOD = "guides/logins.md#create-the-auth-method"
 
 def _bind_late(node: Node) -> None:
     """Give the agent a service before its binding rule exists."""
-    block = 'workload "web" {'
-    node.edit(
-        "deploy/kubernetes/workload/workload.hcl",
-        block,
-        f'workload "pay" {{ directory = "/run/caserver/pay" }}\n{block}',
-    )
+    node.run("""echo 'workload "pay" { directory = "/run/caserver/pay" }' >> deploy/kubernetes/workload/workload.hcl""")
     type_all(node, commands(f"{CHANGES}#upgrade", 1)[1:])
     wait("the agent is refused", lambda: "lacks permission" in node.run(_AGENT))
     began = time.monotonic()
