@@ -112,9 +112,10 @@ def test_a_restore_that_one_server_has_missed_ends_by_its_advice(cluster, tmp_pa
 
     starts(late, flags=[f"-restore={tmp_path}/missing.snap"])
 
-    wait_for("the advice", partial(next_step, others[0], f"empty the data directory of {late.name}; then start"))
-    own = "empty the data directory of this server"
+    wait_for("the advice", partial(next_step, others[0], f"give {late.name} a new data directory"))
+    own = "give this server a new data directory"
     wait_for("its own advice", lambda: own in " ".join(cli(late, "doctor").stdout.split()) or None)
+    assert "ignored -restore" in late.log
     starts(late, flags=[f"-restore={backup}"])
     cluster.wait_ready()
 

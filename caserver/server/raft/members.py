@@ -167,6 +167,11 @@ class Members:
         return self._marker.initialised and not self._marker.removed
 
     @property
+    def snapshot_index(self) -> int:
+        """Last index in the newest snapshot of this server; 0 without one."""
+        return self._compaction.newest[0]
+
+    @property
     def since(self) -> int | None:
         """Index at which this server got its vote; None if it has not."""
         return self._marker.since if self._marker.initialised else None

@@ -99,6 +99,20 @@ def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
         assert "empty" not in obstacle.replace("(empty)", "")
 
 
+def test_a_learner_with_a_state_is_never_told_to_leave_its_directory():
+    lab = migrated_lab(("n1", "n2"))
+    lab.start("b", lab.crash("b"), rejoin=True)
+    lab.origin = 1
+    lab.nodes["c"] = raftlab.Node(lab, "c", disk=MemoryDisk(), rejoin=True)
+    lab.link_all()
+    lab.run(3)
+
+    obstacles = [lab[name].engine.leadership().obstacle.text for name in "abc"]
+
+    assert "b (learner)" in obstacles[0]
+    assert [re.findall("give (.*) a new data directory", each) for each in obstacles] == [["c"], [], ["this server"]]
+
+
 @pytest.mark.parametrize("order", list(permutations(CLUSTER.names)), ids="-".join)
 def test_all_servers_continue_with_the_most_recent_log(order):
     ends = {node: json.loads(CLUSTER.export(node))["index"] for node in order}
