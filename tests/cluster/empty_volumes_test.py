@@ -137,3 +137,20 @@ def test_a_server_that_may_not_join_names_its_runbook(cluster):
 
     assert node.exit_code() == 1
     assert "caserver help lost-server" in node.log
+
+
+def test_a_survivor_that_is_stopped_at_once_still_saves_the_last_change(cluster, tmp_path):
+    survivor, *lost = cluster
+    created = survivor.put("/v1/acl/policy", {"Name": "last"}, token=MANAGEMENT).json()
+    path = f"/v1/acl/policy/{created['ID']}?stale"
+    wait_for("the survivor to apply it", lambda: survivor.get(path, token=MANAGEMENT).status == 200 or None)
+    for node in lost:
+        cluster.kill(node)
+
+    assert cluster.stop(survivor) == 0
+    cluster.restart(survivor)
+
+    wait_for("the survivor to answer", partial(next_step, survivor, "help"))
+    saved = cli(survivor, "backup", "-stale", "-format=json", str(tmp_path / "backup.snap"))
+    assert saved.returncode == 0, saved.stderr
+    assert json.loads(saved.stdout)["Index"] >= created["CreateIndex"]

@@ -412,6 +412,7 @@ class RaftThread[Command, State, Result]:
             await log.wait_compacted()
             if streams is not None:
                 await streams.wait_closed()
+        journal.finish()
 
     def _follow_secrets(self, data: DataDir, journal: Journal, stored: StoredKeys[State]) -> None:
         data.rekey(journal)

@@ -26,6 +26,7 @@ from __future__ import annotations
 import math
 import struct
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from hmac import compare_digest
 from typing import overload
 
@@ -298,6 +299,12 @@ class Journal(pysyncobj_journal.Journal):  # type: ignore[misc]  # pysyncobj shi
             return
         self._require_committed()
         self._attempt(self._replace if self._last_mac is None else self._append)
+
+    def finish(self) -> None:
+        """Record the commit index at a stop. Without a leader, the next start applies no entry beyond that index."""
+        self.onOneSecondTimer()
+        with suppress(JournalFailed):  # no promise rests on this write
+            self.sync()
 
     def _require_working(self) -> None:
         if self._failure is not None:
