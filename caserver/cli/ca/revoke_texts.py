@@ -27,6 +27,7 @@ from caserver.cli.ca.told import Told
 from caserver.cli.printers.colour import Colour, paint
 from caserver.cli.printers.output import counted, warning
 from caserver.cli.printers.results import DRY_RUN_DONE
+from caserver.cli.wording.causes import capitalized
 from caserver.common.former_sentences.notes import notes_of
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import OPEN_CONNECTIONS, Note
@@ -177,7 +178,7 @@ def _limits(report: RevocationStatus) -> list[str]:
     """Return the sentences that say who may still accept the stolen leaves."""
     found = [f"The stolen leaves may still work until {report['ValidUntil']}."] if report["ValidUntil"] else []
     for clause in _exceptions(report):
-        found.append(f"{clause[0].upper()}{clause[1:]}." if found else f"But {clause}.")
+        found.append(f"{capitalized(clause)}." if found else f"But {clause}.")
     when = "" if _are_all_verified(report) else " as soon as they have loaded the new trust bundle"
     return found or [f"Services refuse the stolen leaves{when}."]
 

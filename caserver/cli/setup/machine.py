@@ -19,6 +19,7 @@ from caserver.cli.manual.help import SHIPPED
 from caserver.cli.printers.output import complain
 from caserver.cli.printers.results import HERE, conclude, narrate, next_command
 from caserver.cli.printers.streams import flush
+from caserver.cli.wording.causes import capitalized
 from caserver.common.file_types import exists, is_dir
 from caserver.common.files import DRAFT, replacing
 from caserver.common.text.text_files import Unreadable, read_text
@@ -262,7 +263,7 @@ class Machine:
             self.tell("\n".join([*(f"Would {text}" for text, _ in self.steps), "Nothing was changed."]))
             return
         for text, step in self.steps:
-            self.tell(text[0].upper() + text[1:])
+            self.tell(capitalized(text))
             flush()
             step()
 

@@ -22,6 +22,7 @@ from caserver.cli.frame.waiting import local_time
 from caserver.cli.printers.output import as_json, complain, format_flag, say, table
 from caserver.cli.printers.results import show_data
 from caserver.cli.storage.snapshot_file import named_file, unopened
+from caserver.cli.wording.causes import capitalized
 from caserver.common.files import DRAFT
 from caserver.errors import InvalidArchive
 from caserver.pki.checks import Check, as_documents
@@ -92,7 +93,7 @@ def print_saved(parsed: Parsed, saved: Saved, as_text: Callable[[Saved], str]) -
         text = as_text(saved)
     for check in saved.checks:
         if check.remedy:
-            complain(f"Warning: {check.result}\n{check.remedy[0].upper()}{check.remedy[1:]}")
+            complain(f"Warning: {check.result}\n{capitalized(check.remedy)}")
     (complain if is_stream(saved.file) else say)(text)  # standard output may have the snapshot
 
 

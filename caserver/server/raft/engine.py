@@ -481,7 +481,7 @@ class Engine:
 
     def _key_reports(self) -> dict[str, KeyReport]:
         known = {peer: (self._peers[peer].keys, self._peers[peer].snapshot_index) for peer in self.members.others}
-        known[self._node] = self.members.keys, self.compaction.newest[0]
+        known[self._node] = self.members.keys, self.members.snapshot_index
         return {name: self.compaction.completed(keys, at) for name, (keys, at) in known.items() if keys is not None}
 
     def _shown_peers(self) -> list[str]:
