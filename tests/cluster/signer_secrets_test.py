@@ -329,8 +329,13 @@ def test_the_signer_checks_each_endpoint_and_knows_the_other_pods(site, tmp_path
 
 def test_the_signer_sees_a_keystore_without_check_and_works_without_that_right(site, tmp_path):
     kubernetes = site.kubernetes
-    keytool = {"name": "keytool", "image": "none", "volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
-    pod = mounting_pod(kubernetes, BATCH, "java", initContainers=[keytool])
+    volumes = [{"name": "tls", "secret": {"secretName": BATCH.partition("/")[2]}}, {"name": "store", "emptyDir": {}}]
+    container = {
+        "image": "none",
+        "volumeMounts": [{"name": name, "mountPath": f"/{name}"} for name in ("tls", "store")],
+    }
+    keytool, main = container | {"name": "keytool"}, container | {"name": "main"}
+    pod = mounting_pod(kubernetes, BATCH, "java", volumes=volumes, initContainers=[keytool], containers=[main])
     ended = {"terminated": {"exitCode": 0, "startedAt": "2020-01-01T00:00:00Z"}}
     status = {"name": "keytool", "image": "none", "imageID": "", "ready": True, "restartCount": 0, "state": ended}
     kubernetes.call("PATCH", f"{pod_path(pod)}/status", {"status": {"initContainerStatuses": [status]}})

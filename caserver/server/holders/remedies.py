@@ -35,8 +35,8 @@ _OF_SECRETS: Mapping[str, tuple[str, str]] = {
     Obstacle.NOT_LOADED: (
         "{pod} has not loaded the Secret",
         (
-            "let the program reload it from a mount without subPath, because a variable or the copy of an init container never "
-            "changes; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check. "
+            "let the program reload it from a mount without subPath, and keep it out of variables and init containers, whose copies "
+            "never change; otherwise, for each change of the Secret, {restart}. If the pod uses another Secret, correct check. "
             "If it hangs in Terminating on a dead node, delete that Node"
         ),
     ),

@@ -11,6 +11,11 @@ from tests.testkit.doubles.kubernetes import stamp
 WHOLE = {"volumeMounts": [{"name": "tls"}]}
 SUB_PATH = {"volumeMounts": [{"name": "tls", "subPath": "ca.crt"}]}
 SUB_PATH_EXPR = {"volumeMounts": [{"name": "tls", "subPathExpr": "$(FILE)"}]}
+STORE = {"volumeMounts": [{"name": "store"}]}
+BOTH = {"volumeMounts": [{"name": "tls"}, {"name": "store"}]}
+READER = {
+    "volumeMounts": [{"name": name} for name in ("tls", "other", "script")] + [{"name": "store", "readOnly": True}]
+}
 VARIABLE = {"envFrom": [{"secretRef": {"name": "web-tls"}}]}
 SIDECAR = {"restartPolicy": "Always"}
 WAITS = {"waiting": {"reason": "CrashLoopBackOff"}}
@@ -31,13 +36,16 @@ SHAPES = {
     "subPathExpr": ({}, ended(100), SUB_PATH_EXPR, runs(200), 200),
     "subPath in a crash loop": ({}, ended(100), SUB_PATH, WAITS, inf),
     "subPath in an ended container of a Job": ({}, ended(100), SUB_PATH, ended(200), inf),
-    "a keystore": (WHOLE, ended(100), {}, runs(200), 100),
-    "a keystore from variables": (VARIABLE, ended(100), {}, runs(200), 100),
-    "a keystore for a crash loop": (WHOLE, ended(100), {}, WAITS, 100),
-    "a keystore that is being made": (WHOLE, runs(100), {}, WAITS, 100),
-    "a keystore beside subPath": (WHOLE, ended(100), SUB_PATH, runs(200), 100),
-    "an init container that will run again": (WHOLE, ended(100, code=1), {}, WAITS, inf),
-    "a pending pod": (WHOLE, {}, {}, {}, inf),
+    "a keystore": (BOTH, ended(100), STORE, runs(200), 100),
+    "a keystore from variables": (VARIABLE | STORE, ended(100), STORE, runs(200), 100),
+    "a keystore for a crash loop": (BOTH, ended(100), STORE, WAITS, 100),
+    "a keystore that is being made": (BOTH, runs(100), STORE, WAITS, 100),
+    "a keystore beside subPath": (BOTH, ended(100), SUB_PATH, runs(200), 100),
+    "a keystore beside a plain mount": (BOTH, ended(100), BOTH, runs(200), 100),
+    "an init container that will run again": (BOTH, ended(100, code=1), STORE, WAITS, inf),
+    "a pending pod": (BOTH, {}, STORE, {}, inf),
+    "an init container without the Secret": (STORE, ended(100), BOTH, runs(200), inf),
+    "an init container that can write to no volume": (READER, ended(100), STORE, runs(200), inf),
     "an init container that waits for the files": (WHOLE, ended(100), WHOLE, runs(200), inf),
     "an init container that still waits": (SUB_PATH, runs(100), WHOLE, WAITS, inf),
     "a sidecar": (WHOLE | SIDECAR, runs(100), {}, runs(200), inf),
@@ -51,7 +59,12 @@ SHAPES = {
 def test_the_time_of_the_copy(shape):
     init, init_state, main, main_state, copied_at = SHAPES[shape]
     spec = {
-        "volumes": [{"name": "tls", "projected": {"sources": [{"secret": {"name": "web-tls"}}]}}],
+        "volumes": [
+            {"name": "tls", "projected": {"sources": [{"secret": {"name": "web-tls"}}]}},
+            {"name": "other", "secret": {"secretName": "password"}},
+            {"name": "script", "configMap": {"name": "migration"}},
+            {"name": "store", "emptyDir": {}},
+        ],
         "initContainers": [{"name": "init", **init}],
         "containers": [{"name": "main", **main}],
     }
@@ -62,4 +75,4 @@ def test_the_time_of_the_copy(shape):
 
     pod = msgspec.convert({"metadata": {}, "spec": spec, "status": status}, PodWithSecrets)
 
-    assert pod.secrets == {"web-tls": copied_at}
+    assert pod.secrets == {"web-tls": copied_at, "password": inf}

@@ -85,6 +85,7 @@ class _Source(Shape, frozen=True):
     """A volume, a part of a projected volume, or a variable. Each has one of these members at most."""
 
     name: str = ""
+    config_map: _Reference | None = None
     secret: _Reference | None = None
     secret_ref: _Reference | None = None
     secret_key_ref: _Reference | None = None
@@ -103,6 +104,7 @@ class _Mount(Shape, frozen=True):
     name: str
     sub_path: str = ""
     sub_path_expr: str = ""
+    read_only: bool = False
 
 
 class _Container(Shape, frozen=True):
@@ -155,26 +157,24 @@ class PodWithSecrets(Owned, frozen=True):
     def secrets(self) -> dict[str, float]:
         """The Secrets in its volumes and variables, each with the epoch seconds of its oldest copy; infinite without one.
 
-        Kubernetes never updates a variable, or a file with subPath. An init container has passed on a copy, such as a Java
-        keystore, unless a container that keeps running has the whole volume.
+        Kubernetes never updates a variable, or a file with subPath. An init container that can write to a volume may have
+        left a copy there, such as a Java keystore, whatever else the pod mounts.
         """
         spec = self.spec
         statuses = *self.status.container_statuses, *self.status.init_container_statuses
         states = {status.name: status.state for status in statuses}
-        preparing = [container for container in spec.init_containers if container.restart_policy != "Always"]
-        lasting = [container for container in (*spec.containers, *spec.init_containers) if container not in preparing]
-        followed = {name for container in lasting for name in self._mounted_by(container, in_part=False)}
         found = {name: inf for volume in spec.volumes for name in volume.secrets()}
-        for container in (*lasting, *preparing):
-            prepares = container in preparing
-            copies = self._mounted_by(container, in_part=True)
-            copies.update(name for source in (*container.env, *container.env_from) for name in source.secrets())
-            if prepares:
-                copies = (copies | self._mounted_by(container, in_part=False)) - followed
+        for container in (*spec.containers, *spec.init_containers):
+            prepares = container in spec.init_containers and container.restart_policy != "Always"
+            if prepares and not self._can_write(container):
+                continue
+            mounts = {each.name for each in container.volume_mounts if prepares or each.sub_path or each.sub_path_expr}
+            copies = *(volume for volume in spec.volumes if volume.name in mounts), *container.env, *container.env_from
             copied_at = states.get(container.name, _State()).read_at(prepares=prepares)
-            found |= {name: min(found.get(name, inf), copied_at) for name in copies}
+            found |= {name: min(found.get(name, inf), copied_at) for source in copies for name in source.secrets()}
         return found
 
-    def _mounted_by(self, container: _Container, *, in_part: bool) -> set[str]:
-        mounts = {each.name for each in container.volume_mounts if bool(each.sub_path or each.sub_path_expr) == in_part}
-        return {name for volume in self.spec.volumes if volume.name in mounts for name in volume.secrets()}
+    def _can_write(self, container: _Container) -> bool:
+        """Return whether a container can write to a volume. Those that the kubelet fills are read-only in every mount."""
+        filled = {each.name for each in self.spec.volumes if each.secret or each.projected or each.config_map}
+        return any(not mount.read_only and mount.name not in filled for mount in container.volume_mounts)

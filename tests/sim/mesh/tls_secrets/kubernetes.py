@@ -121,8 +121,12 @@ class Kubernetes:
         mount = {"name": "tls", "mountPath": "/tls"} | ({} if pod.sync else {"subPath": "tls.crt"})
         spec = {"volumes": volumes, "containers": [{"name": "main", "volumeMounts": [mount]}]}
         if pod.has_keystore:
-            keytool = {"name": "keytool", "volumeMounts": [{"name": "tls", "mountPath": "/tls"}]}
-            spec |= {"initContainers": [keytool], "containers": [{"name": "main"}]}
+            mounts = [{"name": "tls", "mountPath": "/tls"}, {"name": "store", "mountPath": "/store"}]
+            spec = {
+                "volumes": [*volumes, {"name": "store", "emptyDir": {}}],
+                "initContainers": [{"name": "keytool", "volumeMounts": mounts}],
+                "containers": [{"name": "main", "volumeMounts": mounts}],
+            }
         self.api.put(pod.key, {"metadata": metadata, "spec": spec})
         self.pods.append(pod)
         self.publish(pod)
