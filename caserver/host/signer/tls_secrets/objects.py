@@ -86,12 +86,19 @@ class _Source(Shape, frozen=True):
 
     name: str = ""
     config_map: _Reference | None = None
+    downward_api: _Reference | None = field(default=None, name="downwardAPI")
+    image: _Reference | None = None
     secret: _Reference | None = None
     secret_ref: _Reference | None = None
     secret_key_ref: _Reference | None = None
     projected: _Source | None = None
     value_from: _Source | None = None
     sources: tuple[_Source, ...] | None = None
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether the kubelet fills this volume, so that no mount can write to it."""
+        return any((self.secret, self.projected, self.config_map, self.downward_api, self.image))
 
     def secrets(self) -> Iterator[str]:
         if reference := self.secret or self.secret_ref or self.secret_key_ref:
@@ -157,7 +164,7 @@ class PodWithSecrets(Owned, frozen=True):
     def secrets(self) -> dict[str, float]:
         """The Secrets in its volumes and variables, each with the epoch seconds of its oldest copy; infinite without one.
 
-        Kubernetes never updates a variable, or a file with subPath. An init container that can write to a volume may have
+        Kubernetes never updates a variable, or a file with subPath. An init container that can write to a shared volume may have
         left a copy there, such as a Java keystore, whatever else the pod mounts.
         """
         spec = self.spec
@@ -166,7 +173,7 @@ class PodWithSecrets(Owned, frozen=True):
         found = {name: inf for volume in spec.volumes for name in volume.secrets()}
         for container in (*spec.containers, *spec.init_containers):
             prepares = container in spec.init_containers and container.restart_policy != "Always"
-            if prepares and not self._can_write(container):
+            if prepares and not self._can_pass_on(container):
                 continue
             mounts = {each.name for each in container.volume_mounts if prepares or each.sub_path or each.sub_path_expr}
             copies = *(volume for volume in spec.volumes if volume.name in mounts), *container.env, *container.env_from
@@ -174,7 +181,10 @@ class PodWithSecrets(Owned, frozen=True):
             found |= {name: min(found.get(name, inf), copied_at) for source in copies for name in source.secrets()}
         return found
 
-    def _can_write(self, container: _Container) -> bool:
-        """Return whether a container can write to a volume. Those that the kubelet fills are read-only in every mount."""
-        filled = {each.name for each in self.spec.volumes if each.secret or each.projected or each.config_map}
-        return any(not mount.read_only and mount.name not in filled for mount in container.volume_mounts)
+    def _can_pass_on(self, container: _Container) -> bool:
+        """Return whether a container can write to a volume that another container mounts."""
+        spec = self.spec
+        others = (other for other in (*spec.containers, *spec.init_containers) if other is not container)
+        shared = {mount.name for other in others for mount in other.volume_mounts}
+        shared -= {volume.name for volume in spec.volumes if volume.is_read_only}
+        return any(mount.name in shared and not mount.read_only for mount in container.volume_mounts)
