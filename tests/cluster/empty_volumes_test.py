@@ -112,11 +112,29 @@ def test_a_restore_that_one_server_has_missed_ends_by_its_advice(cluster, tmp_pa
 
     starts(late, flags=[f"-restore={tmp_path}/missing.snap"])
 
-    wait_for("the advice", partial(next_step, others[0], f"give {late.name} a new data directory"))
-    own = "give this server a new data directory"
+    wait_for("the advice", partial(next_step, others[0], f"move the data directory of {late.name} away"))
+    own = "move the data directory of this server away"
     wait_for("its own advice", lambda: own in " ".join(cli(late, "doctor").stdout.split()) or None)
     assert "ignored -restore" in late.log
     starts(late, flags=[f"-restore={backup}"])
+    cluster.wait_ready()
+
+
+def test_a_restored_server_that_was_started_with_rejoin_gets_the_same_advice(cluster, tmp_path):
+    *others, early = cluster
+    backup = tmp_path / "backup.snap"
+    assert cli(early, "backup", str(backup)).returncode == 0
+    restores = partial(restart, cluster, environ={}, flags=[f"-restore={backup}"], empty=True)
+    for node in others:
+        cluster.kill(node)
+    restores(early)
+    wait_for("its state", partial(next_step, early, "with the same backup"))
+    restart(cluster, early, environ={}, flags=["-rejoin"])
+
+    restores(*others)
+
+    wait_for("the advice", partial(next_step, others[0], f"move the data directory of {early.name} away"))
+    restores(early)
     cluster.wait_ready()
 
 

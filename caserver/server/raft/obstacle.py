@@ -29,7 +29,9 @@ _WRONG_PEERS = outside(
 def obstacle(members: Members) -> Fault | None:
     """Return the reason with the remedy; None in a cluster that is not new."""
     if members.stage is Stage.LEARNER:
-        return _of_learner(members) if _nobody_has_entries(members) else None
+        if not _nobody_has_entries(members):
+            return None
+        return _not_resumed({"this server": ""}, ["this server"]) if _has_import(members) else _NOTHING_TO_REJOIN
     needed = {Stage.EMPTY: WITHOUT_ENTRIES, Stage.FORMING: WITH_VOTE}.get(members.stage)
     if needed is None:
         return None
@@ -42,14 +44,8 @@ def obstacle(members: Members) -> Fault | None:
     index, latest = max(((view.snapshot_index, peer) for peer, view in views.items()), default=(0, ""))
     if not missing and index > members.origin:
         missing = {latest: "it has the most recent state"}
-    blank = [peer for peer in missing if views[peer].stage is Stage.LEARNER and not views[peer].snapshot_index]
-    return _not_resumed(missing, blank) if missing else None
-
-
-def _of_learner(members: Members) -> Fault:
-    if not _has_import(members):
-        return _NOTHING_TO_REJOIN
-    return _not_resumed({"this server": ""}, [] if members.snapshot_index else ["this server"])
+    learners = [peer for peer in missing if views[peer].stage is Stage.LEARNER]
+    return _not_resumed(missing, learners) if missing else None
 
 
 def _with_link_faults(members: Members, missing: dict[str, str], faults: dict[str, LinkFault]) -> Fault:
@@ -67,12 +63,12 @@ def _start(missing: dict[str, str], how: str = _AS_NEW) -> Remedy:
     return outside(f"start {', '.join(missing)} {how}, and check that the servers reach each other")
 
 
-def _not_resumed(missing: dict[str, str], blank: Sequence[str]) -> Fault:
-    """The ``blank`` servers have begun to join and have no state yet. They would ignore a backup."""
+def _not_resumed(missing: dict[str, str], learners: Sequence[str]) -> Fault:
+    """The ``learners`` have begun to join, so they would ignore a backup. One may hold the only copy of an import."""
     start = _start(missing, _SAME_STATE)
-    if blank:
-        anew = outside(f"give {', '.join(blank)} a new data directory and the backup, without -rejoin")
-        start = start.otherwise(anew, "if the log says `ignored -restore`")
+    if learners:
+        anew = outside(f"move the data directory of {', '.join(learners)} away, and start again without -rejoin")
+        start = start.otherwise(anew, "if your backup is ignored")
     remedy = start.otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong").otherwise(
         runbook("lost-majority"), "only if the data of a server is lost"
     )

@@ -357,7 +357,7 @@ class ReplicatedLog[Command, State, Result]:
             self._has_vote = has_vote
             event = "this server has a vote" if has_vote else "this server has no vote yet"
             stage = engine.members.stage
-            imported = stage in {Stage.EMPTY, Stage.FORMING} and engine.compaction.newest[0]
+            imported = stage in {Stage.EMPTY, Stage.FORMING} and engine.members.snapshot_index
             _log.info(event, reason="data_dir was imported or migrated" if imported else _STAGES[stage])
         if self._clock.monotonic() >= self._obstacle_due:
             self._obstacle_due = self._clock.monotonic() + _OBSTACLE_EVERY

@@ -99,7 +99,7 @@ def test_a_server_that_was_lost_before_the_migration_is_told_to_import():
         assert "empty" not in obstacle.replace("(empty)", "")
 
 
-def test_a_learner_with_a_state_is_never_told_to_leave_its_directory():
+def test_each_learner_that_would_ignore_a_backup_is_told_to_move_its_directory():
     lab = migrated_lab(("n1", "n2"))
     lab.start("b", lab.crash("b"), rejoin=True)
     lab.origin = 1
@@ -110,7 +110,15 @@ def test_a_learner_with_a_state_is_never_told_to_leave_its_directory():
     obstacles = [lab[name].engine.leadership().obstacle.text for name in "abc"]
 
     assert "b (learner)" in obstacles[0]
-    assert [re.findall("give (.*) a new data directory", each) for each in obstacles] == [["c"], [], ["this server"]]
+    moved = [re.findall("if your backup is ignored, move the data directory of (.*?) away", each) for each in obstacles]
+    assert moved == [["b, c"], ["this server"], ["this server"]]
+
+    lab.crash("c")
+    lab.start("a", lab.crash("a"))
+    lab.link("a", "b")
+    lab.run(3)
+    obstacle = lab["a"].engine.leadership().obstacle.text
+    assert ("c (not heard" in obstacle, "move the data directory of b away" in obstacle) == (True, True)
 
 
 @pytest.mark.parametrize("order", list(permutations(CLUSTER.names)), ids="-".join)

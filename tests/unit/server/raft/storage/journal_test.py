@@ -382,6 +382,7 @@ class TestDiskFaults:
         for attempt in (journal.sync, lambda: journal.rewrite([]), lambda: journal.setCurrentTerm(9, "n1")):
             with pytest.raises(JournalFailed):
                 attempt()
+        journal.finish()  # a stop still succeeds
 
         assert [fault.errno for fault in faults] == [errno.ENOSPC]
         full = False
