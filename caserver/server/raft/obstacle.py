@@ -64,11 +64,11 @@ def _start(missing: dict[str, str], how: str = _AS_NEW) -> Remedy:
 
 
 def _not_resumed(missing: dict[str, str], learners: Sequence[str]) -> Fault:
-    """The ``learners`` have begun to join, so they would ignore a backup. One may hold the only copy of an import."""
+    """The ``learners`` have begun to join, so they ignore a backup or import. One may hold the only copy of a state."""
     start = _start(missing, _SAME_STATE)
     if learners:
-        anew = outside(f"move the data directory of {', '.join(learners)} away, and start again without -rejoin")
-        start = start.otherwise(anew, "if your backup is ignored")
+        moved = outside(f"move the data directory of {', '.join(learners)} away")
+        start = moved.then(_start(missing, f"{_SAME_STATE}, {_AS_NEW}"))
     remedy = start.otherwise(_WRONG_PEERS, "if the `peer` blocks are wrong").otherwise(
         runbook("lost-majority"), "only if the data of a server is lost"
     )

@@ -110,7 +110,10 @@ def test_each_learner_that_would_ignore_a_backup_is_told_to_move_its_directory()
     obstacles = [lab[name].engine.leadership().obstacle.text for name in "abc"]
 
     assert "b (learner)" in obstacles[0]
-    moved = [re.findall("if your backup is ignored, move the data directory of (.*?) away", each) for each in obstacles]
+    moved = [
+        re.findall("move the data directory of (.*?) away; then start .* import .* without -rejoin", each)
+        for each in obstacles
+    ]
     assert moved == [["b, c"], ["this server"], ["this server"]]
 
     lab.crash("c")
