@@ -5,21 +5,23 @@ and the same number of processes for their hosts, so that they can be compared. 
 join token, token and service. It logs in, reconnects and reports like an agent with `exec` and `check`. The run fails if a
 host gets no leaf; a sample of the leaves is verified. The key exchange of TLS uses P-256, whatever this machine prefers.
 
-With --former, release 0.4.0 runs in alternation, with its own hosts and commands, and with the same settings.
-The last table then has each ratio beside its target. The cost of a host is what it adds to servers without hosts. At rest,
+With --former, release 0.5.0 runs in alternation, with its own hosts and commands, and with the same settings.
+The last table then has the ratios. The cost of a host is what it adds to servers without hosts. At rest,
 that is so little that it needs thousands of hosts and a quiet machine.
 
 A host starts when an earlier one has its leaf, as in a rollout. If thousands start together (--at-once) or renew together
 (--window 0), the simulated hosts may be too slow for their own timeouts; the output says so. --one-core makes the servers
 the slower side. --slow-leader starves only the leader, and only during the revocation; the hosts should keep their connections.
 
-A revocation lasts until the command has ended and each host has the trust bundle without the old roots. Afterwards, an
+A revocation lasts until the command has ended and each host has the trust bundle without the old roots. Its timeline
+shows when the hosts have learnt of each step, and when the last one has reported it. Afterwards, an
 operator looks at the leader with `status`, the requests of the page, and scrapes: first at rest, then after a rotation that no
 host follows. Meanwhile a client sends one trivial request after the other, and its longest wait shows for how long the leader's
 event loop was held. In the earlier phases, nobody reads the health of the cluster.
 
 "cpu" is the processor time of all servers, "leader" that of the leader's main thread, and "hosts cpu" that of the simulated
-hosts on the same machine. "MB" is the peak memory of the largest server. "KB" is the traffic of the hosts, with the headers of
+hosts on the same machine. "MB" is the peak memory of the largest server, and "full gc" counts the full garbage collections of all servers.
+ "KB" is the traffic of the hosts, with the headers of
 IP and TCP. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds shows the growth of the
 cost only if the processor limits both sizes.
 """
@@ -38,7 +40,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import partial
 from itertools import pairwise, product
 from multiprocessing.connection import Connection
@@ -49,11 +51,20 @@ from statistics import fmean
 from caserver.common.holder_times import PAUSE
 from caserver.common.net.descriptors import Shares, raise_limit
 from scripts.benchmarks.commit import processor_seconds, with_children
-from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, join_tokens, releases, revoke, servers, stolen_host
+from scripts.benchmarks.fleet_cluster import (
+    FORMER_NAME,
+    Release,
+    full_collections,
+    join_tokens,
+    releases,
+    revoke,
+    servers,
+    stolen_host,
+)
 from scripts.benchmarks.fleet_connection import Address
 from scripts.benchmarks.fleet_host import Host
 from scripts.benchmarks.fleet_leader import longest_holds, main_thread_seconds, starved
-from scripts.benchmarks.fleet_servers import Shared
+from scripts.benchmarks.fleet_servers import Shared, Step
 from scripts.benchmarks.targets import ROOTS, check_certificates
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
@@ -63,7 +74,7 @@ SAMPLE = 50  # leaves of each process and phase
 STALL_MAX = 300.0  # seconds in which no host of a process gets its leaf
 CORES = sorted(os.sched_getaffinity(0))
 _TICK = 0.01  # seconds; the least processor time that can be measured
-Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.4.0, --at-once
+Common = tuple[list[Address], str, float, bool, int]  # servers, trust domain, --window, is 0.5.0, --at-once
 _SETTLING = 2.0  # seconds from the last leaf of the cold start to the rest
 
 
@@ -78,6 +89,7 @@ class Phase:
     megabytes: float
     counts: Counter[str]
     failures: Counter[str]
+    steps: list[Step]  # in seconds from its beginning
 
 
 Run = dict[str, Phase]  # of one release with one size
@@ -113,11 +125,12 @@ def simulate(pipe: Connection, common: Common, join_tokens: dict[int, str], shar
                     for host in hosts:
                         group.create_task(host.run(received))
                 shared.counts.clear()
+                shared.steps.clear()
                 before = shared.sockets.traffic()
                 count = len(hosts) if await asyncio.to_thread(pipe.recv) else 0
                 leaves = await collect(received, count, shared)
                 shared.counts["bytes"] = shared.sockets.traffic() - before
-                pipe.send((leaves, shared.counts, shared.failures))
+                pipe.send((leaves, shared.counts, shared.failures, shared.steps))
                 shared.failures.clear()
 
     gc.disable()  # real hosts do not share a heap, whose collections take longer with each of them
@@ -136,7 +149,7 @@ class Fleet:
     def __init__(
         self, cluster: Cluster, common: Common, join_tokens: Sequence[str], processes: int, stack: ExitStack
     ) -> None:
-        self._leader = cluster.leader()
+        self._cluster, self._leader = cluster, cluster.leader()
         self._servers = [node.process.pid for node in cluster if node.process is not None]
         self._pipes, self._pids = list[Connection](), list[int]()
         context, numbered = multiprocessing.get_context("spawn"), list(enumerate(join_tokens))
@@ -162,23 +175,26 @@ class Fleet:
     def measure(self, begin: Callable[[], object], *, new_leaves: bool, starts_hosts: bool = False) -> Phase:
         """Call ``begin``, and wait until each host has a new leaf of the active root, if it needs one."""
         began, cpu, hosts_cpu = time.monotonic(), processor_seconds(self._servers), processor_seconds(self._pids)
-        leader_cpu = main_thread_seconds(self._leader)
+        leader_cpu, collections = main_thread_seconds(self._leader), full_collections(self._cluster)
         for pipe in self._pipes:
             pipe.send(starts_hosts)
         begin()
         for pipe in self._pipes:
             pipe.send(new_leaves)
-        leaves, counts, failures = [], Counter[str](), Counter[str]()
+        leaves, counts, failures, steps = [], Counter[str](), Counter[str](), dict[int, Step]()
         for pipe in self._pipes:
             if isinstance(report := pipe.recv(), Failed):
                 raise report
             leaves += report[0]
             counts += report[1]
             failures += report[2]
+            steps |= {index: each.joined(steps.get(index, each)) for index, each in report[3].items()}
+        counts["full gc"] = full_collections(self._cluster) - collections
+        timeline = [Step(*(at - began for at in astuple(steps[index]))) for index in sorted(steps)]
         cpu, hosts_cpu = processor_seconds(self._servers) - cpu, processor_seconds(self._pids) - hosts_cpu
         leader_cpu = main_thread_seconds(self._leader) - leader_cpu
         megabytes = max(sum(map(peak, with_children([each]))) for each in self._servers)
-        phase = Phase(time.monotonic() - began, cpu, leader_cpu, hosts_cpu, megabytes, counts, failures)
+        phase = Phase(time.monotonic() - began, cpu, leader_cpu, hosts_cpu, megabytes, counts, failures, timeline)
         active = {
             each["RootCert"] for each in self._leader.get(ROOTS, token=MANAGEMENT).json()["Roots"] if each["Active"]
         }
@@ -189,6 +205,13 @@ class Fleet:
 def rotate(leader: Node) -> None:
     """Begin a rotation."""
     leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json()
+
+
+def show_timeline(phase: Phase) -> None:
+    """Print the course of each change of the roots. The time between a last report and the next change is the leader's."""
+    for step in phase.steps:
+        reported = f"last report at {step.last_reported:.1f} s" if step.last_reported > 0 else "no report"
+        print(f"    hosts learn of a change from {step.first_known:.1f} to {step.last_known:.1f} s; {reported}")
 
 
 def show_holds(release: Release, leader: Node, fleet: Fleet) -> None:
@@ -220,7 +243,7 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
     if hosts > room:
         raise Failed(f"only {room:,} hosts can wait; raise `ulimit -Hn`, or --set http_max_blocked_queries=N")
     print(f"\n{release.name.capitalize()}, {hosts:,} hosts; {', '.join(f'{a} = {b}' for a, b in settings.items())}")
-    counted = ("requests", "handshakes", "logins", "reports")
+    counted = ("requests", "handshakes", "logins", "reports", "full gc")
     print(
         f"{'':<12}{'seconds':>9}{'cpu s':>8}{'cores':>7}{'leader s':>10}{'hosts cpu s':>13}{'MB':>6}{'KB':>9}"
         + "".join(f"{each:>12}" for each in counted)
@@ -275,6 +298,7 @@ def measure(release: Release, hosts: int, options: argparse.Namespace) -> Run:
         with starved(leader, options.slow_leader):
             show("revocation", fleet.measure(revoking, new_leaves=True))
         print(f"    {phases['revocation'].seconds / rotated.seconds:.2f} times the rotation")
+        show_timeline(phases["revocation"])
         show_holds(release, leader, fleet)
     return phases
 
@@ -306,6 +330,7 @@ def run(options: argparse.Namespace) -> None:
     runs: dict[tuple[bool, int], list[Run]] = {}  # by ``is_former`` and size
     try:
         with releases(with_former=options.former, changed=dict(options.set)) as compared:
+            limit = compared[0].settings["csr_max_per_second"]
             for number, hosts in product(range(max(1, options.rounds)), options.hosts):
                 for release in compared[:: -1 if number % 2 else 1]:
                     runs.setdefault((release.is_former, hosts), []).append(measure(release, hosts, options))
@@ -322,34 +347,35 @@ def run(options: argparse.Namespace) -> None:
             pairs = zip(means(few, name), means(many, name), strict=True)
             print(f"{name:<12}" + "".join(f"{a:>9.1f}{b:>7.1f}{b / max(a, _TICK):>5.1f}x" for a, b in pairs))
     for hosts in options.hosts if options.former else ():
-        print(f"\nMeans of {hosts:,} hosts\n{'':<50}{'this release':>13}{FORMER_NAME:>10}{'ratio':>8}  target")
-        ours, theirs = ([[*costs(each, hosts)] for each in runs[is_former, hosts]] for is_former in (False, True))
-        for row, (name, _, target) in enumerate(ours[0]):
-            new, old = (fmean(each[row][1] for each in rounds) for rounds in (ours, theirs))
-            print(f"{name:<50}{new:>13,.2f}{old:>10,.2f}{f'{new / old:.2f}' if old > 0 else '-':>8}  {target}".rstrip())
-    for few, many in pairwise(options.hosts) if options.former else ():
-        growth = means(many, "cold start")[1] / max(means(few, "cold start")[1], _TICK)
-        print(f"\nThe cold start of {many:,} hosts takes {growth:.1f} times the processor time of {few:,}", end="; ")
-        print(f"target: at most {1.1 * many / few:.1f}")
+        print(f"\nMeans of {hosts:,} hosts\n{'':<50}{'this release':>13}{FORMER_NAME:>10}{'ratio':>8}")
+        ours, theirs = ([dict(costs(each, hosts, limit)) for each in runs[former, hosts]] for former in (False, True))
+        for name in ours[0]:
+            new, old = (fmean(each[name] for each in rounds) for rounds in (ours, theirs))
+            print(f"{name:<50}{new:>13,.2f}{old:>10,.2f}{f'{new / old:.2f}' if old > 0 else '-':>8}")
 
 
-def costs(run: Run, hosts: int) -> Iterator[tuple[str, float, str]]:
-    """Return the figures by which releases are compared, each with its name and target."""
-    yield "cold start: ms of processor time for a host", 1000 * run["cold start"].cpu / hosts, ""
+def costs(run: Run, hosts: int, signing_limit: int) -> Iterator[tuple[str, float]]:
+    """Return the figures by which releases are compared, each with its name."""
+    yield "cold start: seconds", run["cold start"].seconds
+    yield "cold start: ms of processor time for a host", 1000 * run["cold start"].cpu / hosts
     if "at rest" in run:
         empty, rest = run["no hosts"], run["at rest"]
         added = {
             name: 1000 * (each.cpu - empty.cpu / empty.seconds * each.seconds) / hosts for name, each in run.items()
         }
         minutes = rest.seconds / 60
-        yield "idle host: ms of processor time in a minute", added["at rest"] / minutes, "at most 1.1"
-        yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes, "at most 1.1"
+        yield "idle host: ms of processor time in a minute", added["at rest"] / minutes
+        yield "idle host: bytes in a minute", rest.counts["bytes"] / hosts / minutes
+        yield "memory of a server at rest: MB", rest.megabytes
     if "rotation" in run:
         revocation = run["revocation"]
-        yield "rotation: ms of processor time for a host", added["rotation"], ""
-        yield "revocation: ms of processor time for a host", added["revocation"], "at most 0.8"
-        yield "revocation: the same for the leader's main thread", 1000 * revocation.leader_cpu / hosts, "at most 0.7"
-        yield "revocation: bytes for a host", revocation.counts["bytes"] / hosts, "at most 0.7"
-        yield "revocation: new connections", revocation.counts["handshakes"], ""
-        yield "revocation: seconds", revocation.seconds, "at most 0.8, with 10,000 hosts"
-    yield "most memory of a server: MB", max(each.megabytes for each in run.values()), "at most 1.1"
+        yield "rotation: seconds", run["rotation"].seconds
+        yield "rotation: ms of processor time for a host", added["rotation"]
+        yield "revocation: ms of processor time for a host", added["revocation"]
+        yield "revocation: the same for the leader's main thread", 1000 * revocation.leader_cpu / hosts
+        yield "revocation: bytes for a host", revocation.counts["bytes"] / hosts
+        yield "revocation: new connections", revocation.counts["handshakes"]
+        yield "revocation: seconds", revocation.seconds
+        yield "revocation: times what the signing limit needs", revocation.seconds * signing_limit / hosts
+    yield "full garbage collections", sum(each.counts["full gc"] for each in run.values())
+    yield "most memory of a server: MB", max(each.megabytes for each in run.values())

@@ -25,12 +25,13 @@ from scripts.benchmarks.flood import SIGN
 from scripts.benchmarks.targets import ROOTS
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes import other_releases
-from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, Cluster, Node
+from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, WITHOUT_RICH, Cluster, Node
 
-FORMER_NAME = other_releases.V0_4.version  # the simulated hosts can behave like its agents
+FORMER_NAME = other_releases.V0_5.version  # the simulated hosts can behave like its agents
 _LIMITS = "http_max_blocked_queries", "leaf_cache_max", "http_unauthenticated_per_second"
 _SIGNING_DEFAULT = 50
 COMMAND_MAX = 900.0  # seconds
+_PROBE, _COLLECTIONS = Path(__file__).with_name("probe"), "full-collections"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +74,7 @@ def releases(*, with_former: bool, changed: Mapping[str, int]) -> Iterator[list[
         settings |= changed
         found = [Release("this release", {}, settings)]
         if with_former:
-            variables = other_releases.installed(other_releases.V0_4.commit)
+            variables = other_releases.installed(other_releases.V0_5.commit)
             found.append(Release(FORMER_NAME, variables, settings))
         yield found
 
@@ -88,10 +89,17 @@ def servers(release: Release, ports: Sequence[int]) -> Iterator[Cluster]:
         tempfile.TemporaryDirectory(prefix="caserver-bench-") as directory,
         Cluster(Path(directory), settings=settings, connect={"ca_config": ca_config}) as cluster,
     ):
+        paths = filter(None, (release.variables.get("PYTHONPATH"), WITHOUT_RICH["PYTHONPATH"], str(_PROBE)))
+        probe = {"PYTHONPATH": os.pathsep.join(paths), "FULL_COLLECTIONS": f"{directory}/{_COLLECTIONS}"}
         for node, port in zip(cluster, ports, strict=True):
             node.extra = ["-hcl", f'ports {{ https = {port} }} audit {{ file = "{directory}/{node.name}-audit.log" }}']
-            node.environ = dict(release.variables)
+            node.environ = {**release.variables, **probe}
         yield cluster.start_ready()
+
+
+def full_collections(cluster: Cluster) -> int:
+    """Return the number of full garbage collections in all servers, with one at the start of each."""
+    return (cluster.directory / _COLLECTIONS).stat().st_size
 
 
 def join_tokens(leader: Node, hosts: int) -> list[str]:

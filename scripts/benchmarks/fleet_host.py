@@ -1,8 +1,8 @@
 """A simulated workload agent with one service, a command that reloads it and a check, light enough for thousands in a process.
 
 It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
-``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate. It reports
-no failed order, although an agent of release 0.4.0 would do that after each refusal.
+``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate. With
+``Shared.is_former``, it pauses after each reload like an agent of release 0.5.0; otherwise its check ends that pause.
 
 After its first leaf, it behaves as if it had run for days: its next login and the age of its connection have random
 phases. So a short rest measures the steady state.
@@ -44,7 +44,7 @@ from caserver.pki.host_proof import make_proof
 from caserver.pki.keys import pkcs8_pem, public_key_der
 from caserver.pki.spiffe import ServiceID
 from scripts.benchmarks.fleet_connection import Answer, Refused
-from scripts.benchmarks.fleet_servers import INDEX, Servers, Shared
+from scripts.benchmarks.fleet_servers import INDEX, Servers, Shared, Step
 from scripts.benchmarks.flood import SIGN
 from scripts.benchmarks.wrk import Failed
 
@@ -110,12 +110,12 @@ class Host:
         self._orders = [(make_csr(key, uri), key) for key in keys]
         self._ca = Servers(shared, self._source, hash(self.service), follows=True)
         self._reporter = os.urandom(effect_report.TAG_LENGTH // 2).hex()
-        if not shared.is_former:
-            self._ca.presence = {effect_report.REPORTER: self._reporter}
+        self._ca.presence = {effect_report.REPORTER: self._reporter}
         self._has_roots, self._has_order, self._has_news = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._has_called = asyncio.Event()
         self._body, self._active, self._reports = b"", "", ""
         self._leaf: _Leaf | None = None
+        self._step = Step(inf, -inf)  # of the latest roots
         # Monotonic times of the next calls.
         self._order_at = self._login_at = self._report_at = inf
         self._proved_at = 0  # epoch seconds
@@ -216,6 +216,9 @@ class Host:
             self._has_order.set()
         if (body, headers.get(_REPORTS, "")) != (self._body, self._reports):
             self._body, self._reports = body, headers.get(_REPORTS, "")
+            now = time.monotonic()
+            self._step = self._shared.steps.setdefault(int(headers[INDEX]), Step(now, now))
+            self._step.last_known = now
             self._has_news.set()
 
     async def _rest(self, *, has_changed: bool) -> None:
@@ -224,7 +227,7 @@ class Host:
             await asyncio.sleep(feed._PAUSE * (1 if has_changed else feed._PAUSES))
             if self._ca.waits.until_call(time.monotonic()) > feed._PAUSE:
                 return
-        if not self._shared.is_former and self._order_at > time.monotonic():
+        if self._order_at > time.monotonic():
             self._has_called.clear()
             await _wait(self._has_called, time.monotonic() + (feed._PAUSES_FOR_REPORT - feed._PAUSES) * feed._PAUSE)
 
@@ -266,6 +269,7 @@ class Host:
 
     async def _deliver(self, received: asyncio.Queue[tuple[str, bytes]]) -> None:
         loaded, reported, counted, free_at = None, None, None, -inf
+        pause = holder_times.PAUSE if self._shared.is_former else 0.0
         while True:
             await _wait(self._has_news, inf)
             if self._leaf is None:
@@ -275,7 +279,7 @@ class Host:
                 if self._order_at - time.monotonic() <= reports.SOON:  # the command waits for that leaf
                     continue
                 await asyncio.sleep(max(free_at - time.monotonic(), 0.0) + _COMMAND_TIME)
-                loaded, free_at = _files(self._leaf, self._body), time.monotonic() + holder_times.PAUSE
+                loaded, free_at = _files(self._leaf, self._body), time.monotonic() + pause
             leaf, is_last = self._leaf, len(_shown(self._body).roots) == 1
             if loaded is not None and leaf.root == self._active and (loaded, self._reports) != reported:
                 reported = loaded, await self._report(loaded, reported[1] if reported else "")
@@ -292,14 +296,13 @@ class Host:
         The result is empty if that server may lack the list of services.
         """
         expires_at = int(x509.load_pem_x509_certificate(files.leaf.pem.encode()).not_valid_after_utc.timestamp())
-        is_former = self._shared.is_former
         service = effect_report.ServiceReport(
-            self.service, expires_at, files.roots, files.path, confirmed=True, verified=not is_former
+            self.service, expires_at, files.roots, files.path, confirmed=True, verified=True
         )
-        configured = None if informed == self._reports or is_former else (self.service,)
+        configured = None if informed == self._reports else (self.service,)
         report = effect_report.Report(self._reporter, (service,), run=self._reporter, configured=configured)
         body = msgspec.json.encode(report)
-        backoff = Backoff(*reports._RETRY, _entropy)
+        backoff, step = Backoff(*reports._RETRY, _entropy), self._step
         while True:
             try:
                 answer = await self._ca.call("PUT", effect_report.PATH, body, self._ca.token, within=reports._TIMEOUT)
@@ -309,11 +312,12 @@ class Host:
                 await asyncio.sleep(pause)
             else:
                 self._shared.counts["reports"] += 1
+                step.last_reported = time.monotonic()
                 header = answer[0].get(_REPORTS, "")
-                return header if configured or is_former or header == informed else ""
+                return header if configured or header == informed else ""
 
 
 def _wanted_time(refusal: Refused) -> int | None:
-    """Return the time that a refusal names for the next proof. The benchmark also measures servers that send no codes."""
+    """Return the time that a refusal names for the next proof."""
     _, values = code_of_answer(refusal.status, str(refusal))
     return int(values["next_proof"]) if "next_proof" in values else None

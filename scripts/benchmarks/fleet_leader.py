@@ -21,8 +21,7 @@ _PERIOD = 0.05  # seconds in which a starved leader runs once; far below the ele
 _PROBE_PAUSE = 0.002  # seconds
 _REPETITIONS = 3
 # The requests of the page whose work may grow with the fleet.
-_FORMER_PAGE = "/v1/connect/ca/status?stale", "/v1/connect/ca/leaves?stale", "/v1/acl/hosts/status"
-_PAGE = *_FORMER_PAGE, "/v1/operator/checks"
+_PAGE = "/v1/connect/ca/status?stale", "/v1/connect/ca/leaves?stale", "/v1/acl/hosts/status", "/v1/operator/checks"
 _SCRAPE = ("/v1/agent/metrics?format=prometheus",)
 
 
@@ -64,7 +63,7 @@ def longest_holds(release: Release, leader: Node) -> dict[str, float]:
     status = partial(release.run, "status", at=leader, has_verdict=True)
     looks: dict[str, Callable[[], object]] = {
         "status": status,
-        "page": partial(_read, leader, _FORMER_PAGE if release.is_former else _PAGE),
+        "page": partial(_read, leader, _PAGE),
         "scrape": partial(_read, leader, _SCRAPE),
     }
     return {name: _longest_wait(leader, look) for name, look in looks.items()}

@@ -1,8 +1,4 @@
-"""The calls of a simulated host, with the requests, connections, timeouts and retries of ``client/servers.py``.
-
-With ``Shared.is_former``, they are those of release 0.4.0, whose hosts all have the same order of servers, and get the roots
-without compression.
-"""
+"""The calls of a simulated host, with the requests, connections, timeouts and retries of ``client/servers.py``."""
 
 from __future__ import annotations
 
@@ -31,6 +27,20 @@ _COUNTED_BY = 74  # characters of a failure; the rest may name the host
 
 
 @dataclass(slots=True)
+class Step:
+    """When the hosts have followed one change of the roots. The times are monotonic."""
+
+    first_known: float  # to any host
+    last_known: float
+    last_reported: float = -inf
+
+    def joined(self, other: Step) -> Step:
+        """Return the times of the hosts of both."""
+        latest = max(self.last_known, other.last_known), max(self.last_reported, other.last_reported)
+        return Step(min(self.first_known, other.first_known), *latest)
+
+
+@dataclass(slots=True)
 class Shared:
     """The part that all hosts of a process have in common."""
 
@@ -41,6 +51,7 @@ class Shared:
     starting: asyncio.Semaphore  # held by a host until it has its first leaf
     counts: Counter[str] = field(default_factory=Counter)
     failures: Counter[str] = field(default_factory=Counter)
+    steps: dict[int, Step] = field(default_factory=dict)  # by the index of the roots
     sockets: Sockets = field(default_factory=Sockets)
     tls: ssl.SSLContext = field(default_factory=ssl._create_unverified_context)
 
@@ -49,9 +60,9 @@ class Shared:
         self.tls.set_ecdh_curve("prime256v1")
 
 
-def _request(at: Address, method: str, path: str, body: bytes, token: str, *, takes_gzip: bool) -> bytes:
+def _request(at: Address, method: str, path: str, body: bytes, token: str) -> bytes:
     """Return a request as ``Client`` and ``http.client`` write it."""
-    headers = {"Host": "{}:{}".format(*at), "Accept-Encoding": "gzip" if takes_gzip else "identity"}
+    headers = {"Host": "{}:{}".format(*at), "Accept-Encoding": "gzip" if path.startswith(ROOTS) else "identity"}
     headers |= {"Content-Length": str(len(body))} if body else {}
     headers |= {"User-Agent": "caserver", "Accept": "*/*"}
     headers |= {"Connection": signs_of_life.OPTION} if "longest=" in path else {}
@@ -66,7 +77,7 @@ class Servers:
 
     def __init__(self, shared: Shared, source: str, start: int, *, follows: bool) -> None:
         self._shared, self._source, self._follows = shared, source, follows
-        order = own_order(shared.servers, start % len(shared.servers) if shared.is_former else start)
+        order = own_order(shared.servers, start)
         self._turn = deque(order)  # the current one is first
         self._is_checked, self._list_index, self._timeout = False, "", servers._FIRST_ANSWER_TIME
         self._kept: Connection | None = None
@@ -113,8 +124,7 @@ class Servers:
             shared.counts["requests"] += 1
             shared.counts["unauthenticated"] += not token and "wait=" in path  # others only if they got their turn
             step = "answer"
-            takes_gzip = path.startswith(ROOTS) and not shared.is_former
-            answer = await connection.ask(_request(at, method, path, body, token, takes_gzip=takes_gzip), seconds)
+            answer = await connection.ask(_request(at, method, path, body, token), seconds)
             is_done = True
         except (OSError, Refused) as exc:
             problem = f"no {step}: {'timeout' if isinstance(exc, TimeoutError) else 'closed'}"

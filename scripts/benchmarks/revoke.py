@@ -16,7 +16,8 @@ from contextlib import ExitStack
 from statistics import fmean
 
 from caserver.common.holder_times import PAUSE
-from scripts.benchmarks.fleet_cluster import Release, releases, revoke, servers, stolen_host
+from scripts.benchmarks.fleet_cluster import FORMER_NAME, Release, releases, revoke, servers, stolen_host
+from scripts.benchmarks.results import Ratio
 from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes.cluster import LOOPBACK, free_ports, wait_for
 from tests.testkit.processes.workload_agent import WorkloadAgent
@@ -24,7 +25,6 @@ from tests.testkit.programs.examples import Machine, run_nginx
 
 AGENTS = 5
 KINDS = ("check", "exec", "files")
-TARGET = 15  # seconds, with a check
 _NGINX = 8443  # its port in the example
 
 
@@ -67,7 +67,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     """Add the options of this benchmark."""
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="default 3")
     parser.add_argument("--kind", choices=KINDS, action="append", help="repeatable; default all")
-    parser.add_argument("--former", action="store_true", help="also measure release 0.4.0, in alternation")
+    parser.add_argument("--former", action="store_true", help=f"also measure release {FORMER_NAME}, in alternation")
 
 
 def run(options: argparse.Namespace) -> None:
@@ -80,7 +80,8 @@ def run(options: argparse.Namespace) -> None:
             for kind in kinds:
                 rounds = [[measure(release, kind) for release in installed] for _ in range(max(1, options.rounds))]
                 for release, times in zip(installed, zip(*rounds, strict=True), strict=True):
-                    spread = f"{fmean(times):.1f} s ({min(times):.1f} to {max(times):.1f})"
-                    print(f"{kind:<7}{release.name:<14}{spread}" + (f"; target {TARGET} s" if kind == "check" else ""))
+                    print(f"{kind:<7}{release.name:<14}{fmean(times):.1f} s ({min(times):.1f} to {max(times):.1f})")
+                if options.former:
+                    print(f"{kind:<7}{'ratio':<14}{Ratio.of(*zip(*rounds, strict=True))}")
     except Failed as exc:
         raise SystemExit(f"bench: {exc}") from None

@@ -94,15 +94,16 @@ def test_every_host_of_a_fleet_gets_its_leaves_with_this_release_and_the_former_
     phases = [line[:12].strip() for line in printed.partition("Means of")[0].splitlines() if line[:1].islower()]
     assert phases == ["no hosts", "cold start", "at rest", "rotation", "revocation"] * 2
     ours, theirs = (line.split() for line in printed.splitlines() if line.startswith("rotation  "))
-    assert (ours[-1], theirs[-1]) == ("5", "5")  # reports
-    assert "0.4.0, 5 hosts; csr_max_per_second = 300" in printed
+    assert (ours[-2], theirs[-2]) == ("5", "5")  # reports
+    assert "0.5.0, 5 hosts; csr_max_per_second = 300" in printed
     assert printed.count("Longest hold of the leader's loop ") == 4
-    assert printed.splitlines()[-1].endswith("at most 1.1")
+    assert printed.count("; last report at ") == 6  # three steps of each release
+    assert printed.splitlines()[-1].startswith("most memory of a server")
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("nginx"), reason="needs nginx and root")
 def test_a_revocation_of_real_agents_is_timed() -> None:
-    assert bench("revoke", "--rounds=1", "--kind=check").endswith("; target 15 s\n")
+    assert bench("revoke", "--rounds=1", "--kind=check").split()[:3] == ["check", "this", "release"]
 
 
 def test_fleets_of_two_sizes_are_compared_with_the_same_settings() -> None:
