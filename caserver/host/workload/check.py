@@ -176,6 +176,7 @@ class Check:
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.proof = ONLY_WRITTEN
+        self.has_followed = False  # a look since the last change and the last command has verified the identity
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
         self._is_split = False  # its answers have differed since the last good look
         self._sampled: tuple[Sequence[bytes], x509.Name] | None = None  # the roots and the issuer at that look
@@ -226,7 +227,7 @@ class Check:
             self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, Counter()
             if self._given is not None:
                 self._remember(self._given)
-        self._given, self._is_loading = given, is_loading
+        self._given, self._is_loading, self.has_followed = given, is_loading, False
         self._changed.set()
 
     def _remember(self, given: Given) -> None:
@@ -291,6 +292,7 @@ class Check:
         if self._unseen:  # no program has shown them
             self.chain = self.roots = None
         self.proof = seen.proof if is_loaded or seen.unseen else self.proof.without_port()
+        self.has_followed = is_loaded and self.proof.strength is Strength.VERIFIED
         self.chain = given.leaf.chain if seen.unseen else seen.chain or self.chain
         if is_loaded or seen.unseen:
             self.roots, self.obstacle = roots, None

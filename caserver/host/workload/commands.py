@@ -2,6 +2,7 @@
 
 One command runs at a time. Equal commands of several services run once. A command that fails is repeated until it succeeds.
 Two runs of a command are some seconds apart: HAProxy, for one, ignores a signal that comes while it still follows the last.
+A check that has seen the result of a run ends that pause.
 
 A restart is the command for changed roots. The program then reads all its files, so it needs no reload for earlier changes.
 """
@@ -15,6 +16,7 @@ import os
 import signal
 import subprocess
 import sys
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 
@@ -29,6 +31,8 @@ from caserver.common.programs import shown_command, start_problem
 Command = tuple[str, ...]
 
 RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
+# Most runs of a command, and within how many seconds. It may be a restart, and systemd refuses the sixth start in that time.
+BURST, BURST_TIME = 4, 10.0
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -74,7 +78,8 @@ class Commands:
         self._reloads: list[_Reload] = []
         self._restarts: dict[str, _Restart] = {}  # by service
         self._tried: dict[Command, Backoff] = {}  # those that run or have failed
-        self._free: dict[Command, float] = {}  # monotonic; when a command may run again
+        self._pausing: set[Command] = set()  # nothing has shown that their programs have followed their last run
+        self._ends = defaultdict[Command, deque[float]](lambda: deque([-math.inf] * BURST, BURST))  # of the last runs
         self._added = asyncio.Event()
         self.restarted_once: set[Command] = (
             set()
@@ -144,6 +149,15 @@ class Commands:
         self._added.set()
         self._on_change()
 
+    def end_pause(self, command: Command) -> None:
+        """Let a command run again at once, because its programs have shown that they have followed its last run."""
+        self._pausing.discard(command)
+
+    def _free_at(self, command: Command) -> float:
+        """Return when a command may run again; monotonic."""
+        ends = self._ends[command]
+        return max(ends[0] + BURST_TIME, ends[-1] + PAUSE if command in self._pausing else -math.inf)
+
     async def run(self) -> None:
         """Run the commands when they are due, until cancelled."""
         while True:
@@ -172,7 +186,7 @@ class Commands:
             for reload in self._reloads:
                 reloads[reload.command] = max(reload.at, reloads[reload.command])
             wanted = [*((each.command, each.at) for each in self._restarts.values()), *reloads.items()]
-            due = [(each, max(at, now, self._free.get(each, now))) for each, at in wanted if each not in without]
+            due = [(each, max(at, now, self._free_at(each))) for each, at in wanted if each not in without]
             if not due:
                 return None
             command, at = min(due, key=lambda each: each[1])
@@ -193,7 +207,8 @@ class Commands:
         problem = await self._execute(command)
         self._busy_since = None
         self._on_change()  # its readers run after this call has ended
-        self._free[command] = self._clock.monotonic() + PAUSE
+        self._ends[command].append(self._clock.monotonic())
+        self._pausing.add(command)
         if problem:
             self._postpone(command, pause := backoff.next())
             _log.warning("command failed", command=shown_command(command), problem=problem, retry_after=pause)

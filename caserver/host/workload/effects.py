@@ -27,7 +27,7 @@ from caserver.client.leaf import Identities
 from caserver.common.awaiting import wait_at_most
 from caserver.common.environment import Clock, Workers
 from caserver.common.holder_times import PAUSE
-from caserver.host.workload.commands import Commands, Progress
+from caserver.host.workload.commands import Command, Commands, Progress
 from caserver.host.workload.delivery import Delivery
 from caserver.host.workload.given import Given, given_files
 from caserver.host.workload.settings import Workload
@@ -135,7 +135,9 @@ class Effects:
             while True:
                 self._changed.clear()
                 self._keep_checks(self._delivery.workloads)
-                publish(self._identities.version, self.derive())
+                effects = self.derive()
+                self._end_pauses()
+                publish(self._identities.version, effects)
                 left, changed = self._look_at - self._clock.monotonic(), self._changed.wait()
                 await (changed if left == inf else wait_at_most(self._clock, left, changed))
         finally:
@@ -269,6 +271,16 @@ class Effects:
         if time > now:
             self._look_at = min(self._look_at, time)
         return time <= now
+
+    def _end_pauses(self) -> None:
+        """End the pause of each command whose services have all followed. A check speaks only for its own program."""
+        followed = dict[Command, bool]()
+        for workload in self._delivery.workloads:
+            has_followed = workload in self._checks and self._checks[workload][0].has_followed
+            for command in (workload.command, workload.roots_command):
+                followed[command] = has_followed and followed.get(command, True)
+        for command in filter(followed.get, followed):
+            self._commands.end_pause(command)
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
         """Run a check for each of these services that wants one. Other settings need another check."""
