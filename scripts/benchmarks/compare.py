@@ -45,6 +45,7 @@ from scripts.benchmarks.commit import processor_seconds
 from scripts.benchmarks.results import PRODUCT, Measurement, Report, summarize, table
 from scripts.benchmarks.targets import PEERS, SERVICES, WORKS, Target, start_caserver, version_of
 from scripts.benchmarks.wrk import Failed, Load, measure
+from tests.testkit.processes.other_releases import FORMER
 
 CONNECTIONS = [1, 16, 64]
 Cell = tuple[str, int]  # kind of work, connections
@@ -69,6 +70,8 @@ def add_options(command: argparse.ArgumentParser) -> None:
     command.add_argument(
         "--package", type=Path, metavar="PROGRAM", help="also measure this caserver of scripts/package"
     )
+    command.add_argument("--former", action="store_true", help=f"also measure release {FORMER.version}")
+    command.add_argument("--two-roots", action="store_true", help="rotate the root of caserver first")
     command.add_argument("--names", action="store_true", help="also measure a caserver whose leaves have names")
     command.add_argument("--hsm", action="store_true", help="also measure a caserver with its key in SoftHSM")
     command.add_argument("--json", type=Path, metavar="FILE", help="write the results")
@@ -79,8 +82,14 @@ def start(stack: ExitStack, options: argparse.Namespace) -> tuple[list[Target], 
     """Start caserver and the installed peers; return them with their versions."""
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="caserver-bench-")))
     services = SERVICES[: options.clients]
-    targets: list[Target] = [stack.enter_context(start_caserver(directory / PRODUCT, services=services))]
+    releases = [stack.enter_context(start_caserver(directory / PRODUCT, services=services))]
     versions = {PRODUCT: metadata.version(PRODUCT)}
+    if options.former:
+        releases.append(stack.enter_context(start_caserver(directory / "former", services=services, former=True)))
+        versions[FORMER.version] = FORMER.version
+    for mesh in releases if options.two_roots else ():
+        mesh.rotate()
+    targets: list[Target] = [*releases]
     package, without = options.package, options.without
     if options.names:
         targets.append(stack.enter_context(start_caserver(directory / "names", services=services, names=True)))

@@ -27,7 +27,7 @@ from scripts.benchmarks.wrk import Failed
 from tests.testkit.processes import other_releases
 from tests.testkit.processes.cluster import ACL_SETTINGS, MANAGEMENT, WITHOUT_RICH, Cluster, Node
 
-FORMER_NAME = other_releases.V0_5.version  # the simulated hosts can behave like its agents
+FORMER_NAME = other_releases.FORMER.version  # the simulated hosts can behave like its agents
 _LIMITS = "http_max_blocked_queries", "leaf_cache_max", "http_unauthenticated_per_second"
 _SIGNING_DEFAULT = 50
 COMMAND_MAX = 900.0  # seconds
@@ -74,7 +74,7 @@ def releases(*, with_former: bool, changed: Mapping[str, int]) -> Iterator[list[
         settings |= changed
         found = [Release("this release", {}, settings)]
         if with_former:
-            variables = other_releases.installed(other_releases.V0_5.commit)
+            variables = other_releases.installed(other_releases.FORMER.commit)
             found.append(Release(FORMER_NAME, variables, settings))
         yield found
 

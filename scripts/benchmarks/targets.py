@@ -42,6 +42,7 @@ from tests.testkit.processes.cluster import (
     is_free,
     wait_for,
 )
+from tests.testkit.processes.other_releases import FORMER, installed
 from tests.testkit.programs import openbao, softhsm
 from tests.testkit.programs.consul import ConsulCluster, find_program
 from tests.testkit.programs.vault_cluster import three_servers
@@ -155,6 +156,14 @@ class Mesh:
         self._roots = {root["RootCert"] for root in roots["Roots"]}
         self._trust_domain = roots["TrustDomain"]
         self._csrs = CSRs(services, self._trust_domain) if signs else None
+
+    def rotate(self) -> None:
+        """Add a second root to the trust bundle of caserver, and wait until the leader has cached leaves of that root."""
+        leader = self.cluster.leader()
+        leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json()
+        self._roots = {root["RootCert"] for root in leader.get(ROOTS).json()["Roots"]}
+        for service, token in self._tokens.items():
+            leader.get(f"{LEAF}/{service}", token=token, headers={"Cache-Control": "max-age=0"}).json()
 
     def make_csrs(self, new_key: Callable[[], PrivateKey] | None) -> None:
         """Give each client a new key, by default on P-256."""
@@ -273,6 +282,7 @@ def start_caserver(
     *,
     names: bool = False,
     hsm: bool = False,
+    former: bool = False,
     config: Mapping[str, object] | None = None,
 ) -> Iterator[Mesh]:
     """Start three durable servers with ACLs and audit trails, without a limit of CSRs. ``program``: of a package."""
@@ -280,12 +290,14 @@ def start_caserver(
     settings["limits"] = {"http_max_conns_per_client": 0}
     connect = {"ca_provider": "pkcs11" if hsm else "consul", "ca_config": {"csr_max_per_second": 0, **(config or {})}}
     name = "package" if program else "names" if names else "SoftHSM" if hsm else "caserver"
+    name = FORMER.version if former else name
     with Cluster(directory, settings=settings, connect=connect) as cluster:
         if hsm:
             softhsm.SoftHSM(directory / "softhsm").attach(cluster)
         for node in cluster:
             node.extra = ["-hcl", f'audit {{ file = "{directory}/{node.name}-audit.log" }}']
             node.program = program
+            node.release = installed(FORMER.commit) if former else {}
         cluster.start_ready()
         yield Mesh(name, cluster, services, signs=True, names=names)
 
