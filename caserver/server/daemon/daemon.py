@@ -49,7 +49,14 @@ from caserver.server.daemon.machine import (
     start_trail,
 )
 from caserver.server.daemon.own_secret import keyring_of
-from caserver.server.daemon.process import EXIT_FAILED, collect_garbage_rarely, configure_logs, end_at_once, explain
+from caserver.server.daemon.process import (
+    EXIT_FAILED,
+    collect_garbage_rarely,
+    configure_logs,
+    end_at_once,
+    explain,
+    share_one_heap,
+)
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret, copied_by_unit
 from caserver.server.daemon.secret_change import SecretChange
@@ -87,6 +94,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
     files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
     """
+    share_one_heap(os.environ)
     configure_logs(config, SystemClock())
     for warning in config.warnings:
         _log.warning(warning)

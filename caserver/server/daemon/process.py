@@ -1,11 +1,14 @@
-"""Settings of the whole process: logs, garbage collection, and how it ends when it cannot end in order."""
+"""Settings of the whole process: logs, memory, and how it ends when it cannot end in order."""
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import gc
 import logging
 import os
+from collections.abc import Mapping
+from contextlib import suppress
 from typing import NoReturn
 
 import structlog
@@ -20,7 +23,9 @@ from caserver.server.config.listeners import Ports
 
 EXIT_FAILED = 1
 # New objects before a collection of the youngest generation; such collections before one of the next generation; and so on.
-GC_THRESHOLDS = (1_000, 5, 100)
+# A full collection visits each waiting connection, and holds both threads meanwhile. Closed connections leave no garbage.
+GC_THRESHOLDS = (1_000, 5, 2_000)
+_M_ARENA_MAX = -8  # of glibc's malloc.h
 
 _DISK_FAILED = (
     "repair or replace the disk of data_dir; if the data is lost, restore a backup (a single server), or start with "
@@ -87,6 +92,16 @@ def end_at_once(reason: str) -> NoReturn:
     _log.error(reason)
     logging.shutdown()
     os._exit(EXIT_FAILED)
+
+
+def share_one_heap(environ: Mapping[str, str]) -> None:
+    """Let all later threads use one heap of glibc, unless the operator has chosen a number.
+
+    Otherwise each thread keeps the memory that it has freed, such as that of a snapshot, and no other thread can use it.
+    """
+    if "MALLOC_ARENA_MAX" not in environ and "arena_max" not in environ.get("GLIBC_TUNABLES", ""):
+        with suppress(AttributeError):  # another C library
+            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
 def collect_garbage_rarely() -> None:
