@@ -31,6 +31,7 @@ from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
 from caserver.server.holders.presence import Coverage
 from caserver.server.holders.receipt import RELEASED, Receipt
 from caserver.server.holders.receipt_eviction import evicted
+from caserver.server.holders.recent_readers import RecentReaders
 from caserver.server.holders.reissue import SPARE, reissued_leaves, renew_window
 from caserver.server.holders.report_table import ReportTable
 from caserver.server.holders.reported import Reported, due_of, end_of, takes_reports
@@ -45,6 +46,7 @@ RECEIPTS_MAX = 100_000  # then a quarter is evicted
 _RECOUNT_WINDOW = 4
 _RECOUNT_PLAN = 1000
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
+UPDATE_AT_REST = 600.0  # seconds between two receipts of a client that keeps reading a leaf; each one causes a census
 _TICK = 1e-6  # seconds
 _SWEEP_MIN = 1000  # receipts
 
@@ -102,6 +104,7 @@ class Records(ABC):
             next_time=self._next_time,
             clock=clock,
         )
+        self.readers = RecentReaders(log, clock)
         self.agents = KnownAgents(log, self._contacts, clock)
         self.lost_calls = LostCalls(log, self._contacts, self.presence, recipients=self._recipients, clock=clock)
         self._bundle_read_at = self._offer_read_at = 0
@@ -115,12 +118,18 @@ class Records(ABC):
         known = self._known.get((leaf.serial, holder))
         if known and known[1].first_at == RELEASED:
             known = None
-        if known and holder and len(self._log.state.roots) == 1 and self._log.leadership.leader is not None:
-            return  # the holder cannot have got a leaf under another root in between
+        if known and holder and self._needs_no_update(known[1]):
+            return
         first_at = known[1].first_at if known else None
         self._write(self._receipt(leaf, holder, self._process if cached else "", first_at))
         if not cached:
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
+
+    def _needs_no_update(self, receipt: Receipt) -> bool:
+        """Whether a receipt is recent, and its holder can neither have had another root since, nor be dismissed."""
+        state = self._log.state
+        is_at_rest = len(state.roots) == 1 and self._log.leadership.leader is not None and not state.dismissed
+        return is_at_rest and self._clock.now().timestamp() - receipt.at < UPDATE_AT_REST
 
     def note_pod(self, leaf: _Leaf, pod: Pod, refresh_at: int, anchor: str) -> None:
         """Note that the signer of a pod got a new leaf for it."""
@@ -346,6 +355,7 @@ class Records(ABC):
     def _add(self, receipt: Receipt) -> None:
         receipt = self._pods.add(receipt) if isinstance(receipt, PodReceipt) else receipt
         key = receipt.serial, receipt.holder
+        self.readers.follow(receipt)
         self._number, self._added = self._number + 1, self._added + 1
         self._known.pop(key, None)
         self._known[key] = numbered = self._number, receipt

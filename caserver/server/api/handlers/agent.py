@@ -5,7 +5,9 @@ Step 1 of a leaf: receive the request.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from contextlib import nullcontext
+from functools import partial
 
 from caserver.errors import InvalidCSR, InvalidQuery, InvalidRequest
 from caserver.pki.spiffe import ServiceID, is_other_identity, parse_service_uri
@@ -160,16 +162,19 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
 
 
 def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
-    holder = call.holder(node)
-
-    def note(is_sent: bool) -> None:  # noqa: FBT001 - a callback
-        if is_sent:
-            node.receipts.note(cached.leaf, holder, cached=True)
-
+    token = call.options.token
+    read = cached.leaf.serial, token and token.reveal(), call.address, call.options.flags.get("holder")
+    note = None if read in node.receipts.readers else partial(_note_read, node, read, cached, call.holder(node))
     headers = _cache_headers(hit=cached.hit, age=cached.age)
     headers["X-Consul-Index"] = str(cached.index)
     headers |= renew_after(cached.renew_after + _RENEWAL)
     return Reply(_leaf_body(cached, pretty=call.is_pretty(node)), headers, on_end=note)
+
+
+def _note_read(node: NodeView, read: Hashable, cached: CachedLeaf, holder: str, is_sent: bool) -> None:  # noqa: FBT001 - a callback
+    if is_sent:
+        node.receipts.readers.add(read)
+        node.receipts.note(cached.leaf, holder, cached=True)
 
 
 def _leaf_body(cached: CachedLeaf, *, pretty: bool) -> Body:
