@@ -32,7 +32,7 @@ _Entrance = tuple[int, ssl.SSLContext | None]  # a port, and TLS if it needs tha
 
 def soak_memory(waves: int, tell: Callable[[str], None]) -> None:
     """Raise AssertionError if a server grows from wave to wave."""
-    ports, tls = free_ports(3), ssl._create_unverified_context()  # noqa: SLF001 - our own servers on loopback
+    ports, tls = free_ports(3), ssl._create_unverified_context()  # noqa: S323, SLF001 - our own servers on loopback
     changed = {"http_max_conns_per_client": 0, "http_unauthenticated_per_second": 0}
     with releases(with_former=False, changed=changed) as (release,), servers(release, ports) as cluster:
         entrances: list[_Entrance] = [*((port, tls) for port in ports), *((node.http_port, None) for node in cluster)]

@@ -1,5 +1,7 @@
 """Runs in each server of ``scripts/bench fleet``, of any release: adds a byte to a file for each full garbage collection."""
 
+# ruff: noqa: INP001 - Python finds this file by PYTHONPATH
+
 import gc
 import os
 from collections.abc import Mapping

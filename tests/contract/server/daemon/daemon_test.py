@@ -1,5 +1,8 @@
 import gc
 import json
+import platform
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from logging import getLogger
@@ -67,3 +70,28 @@ def test_unusable_certificate_files_stop_the_agent_before_its_log_starts(
 
     assert not data.exists()
     assert f"cert_file: cannot read {path} (" in "".join(capfd.readouterr())
+
+
+THREAD_THAT_ALLOCATES = """
+import ctypes, os, threading
+from caserver.server.daemon.process import share_one_heap
+share_one_heap(os.environ)
+thread = threading.Thread(target=bytearray, args=(10_000,))
+thread.start()
+thread.join()
+ctypes.CDLL(None).malloc_stats()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+@pytest.mark.parametrize(
+    ("environ", "heaps"),
+    [({}, 1), ({"MALLOC_ARENA_MAX": "4"}, 2), ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=4"}, 2)],
+)
+def test_all_threads_share_one_heap_unless_the_operator_has_chosen_a_number(environ, heaps):
+    command = [sys.executable, "-c", THREAD_THAT_ALLOCATES]
+
+    assert (
+        subprocess.run(command, env=environ, capture_output=True, text=True, check=True).stderr.count("Arena") == heaps
+    )
