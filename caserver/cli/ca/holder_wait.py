@@ -10,7 +10,8 @@ from caserver.cli.ca.holders import Progress
 STALLED_AFTER = 45  # seconds without progress after the window; a host whose server hangs follows after 36 s
 _PAUSE_MIN = 0.25  # seconds between two requests
 _PAUSE_MAX = 10.0
-# A server counts all holders for each request, so the pause grows with them. Those that need a leaf keep it busy, too.
+# Unless the leader takes the steps, each request may cause a census, so the pause grows with the holders.
+# Those that need a leaf keep the servers busy, too.
 _HOLDERS_PER_SECOND = 4000
 _LEAVES_PER_SECOND = 1000
 # Below these limits, the next confirmation may be the last.
@@ -60,7 +61,8 @@ def _until_next_look(progress: Progress) -> float:
     leaves = progress.awaited if progress.step == "rotate" else 0
     seconds = min(1 + leaves // _LEAVES_PER_SECOND, progress.window or _PAUSE_MAX)
     is_step_due = progress.leader_goes_on and progress.is_complete and not progress.timers
-    if (progress.moving or is_step_due) and progress.awaited < _FEW and progress.window <= _SOON:
+    may_be_last = progress.awaited < _FEW or progress.leader_goes_on  # the leader counts rarely until the last one
+    if (progress.moving or is_step_due) and may_be_last and progress.window <= _SOON:
         seconds = _PAUSE_MIN
-    holders = progress.awaited + progress.skipped + progress.up_to_date
+    holders = 0 if progress.leader_goes_on else progress.awaited + progress.skipped + progress.up_to_date
     return float(min(max(seconds, holders / _HOLDERS_PER_SECOND), _PAUSE_MAX))

@@ -244,7 +244,7 @@ class Authority:
             entropy=entropy,
         )
         self._cleanups = Cleanups(log, tasks=self._tasks, keys=self._keys, backups_of=backups_of, clock=clock)
-        self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, clock=clock)
+        self._former_roots = FormerRoots(log, tasks=self._tasks, census=census, censuses=censuses, clock=clock)
         self._revocations = Revocations(
             log,
             take=self._take_step,

@@ -28,7 +28,7 @@ AT_ONCE = 50  # receipts, batches, reports or holders in one step of ``long_work
 # So many lengthen the pause by a second. Repeated censuses then take up to a fifth of the time.
 _HOLDERS_PER_SECOND = 2000
 _RECEIPTS_PER_SECOND = 10_000
-_PAUSE_MAX = 10.0  # seconds
+PAUSE_MAX = 10.0  # seconds
 
 AFTER_RESTORE = notes.Note(
     NoteCode.HOLDERS_UNKNOWN_AFTER_RESTORE,
@@ -88,7 +88,7 @@ class Census(Doubts):
     @property
     def pause(self) -> float:
         """The least seconds until the next census of this size."""
-        return min(max(len(self.holdings) / _HOLDERS_PER_SECOND, self.receipts / _RECEIPTS_PER_SECOND), _PAUSE_MAX)
+        return min(max(len(self.holdings) / _HOLDERS_PER_SECOND, self.receipts / _RECEIPTS_PER_SECOND), PAUSE_MAX)
 
     def lag_of(self, service: str, holder: str) -> Lag:
         """Return how a holder in ``behind`` depends on its former root."""

@@ -2,8 +2,10 @@
 
 A census of 10,000 holders takes up to a second, and its readers ask every few seconds. One rule limits its age:
 
-1. A change of the roots, the revocation, the dismissals or the servers outdates a census at once.
-2. Otherwise a census lasts at least for its pause: 5 seconds with 10,000 holders, and none below 2,000.
+1. A change of the roots, the revocation, the dismissals or the servers outdates a census at once. Only a revocation keeps
+   its census across its own steps: they change the goal, but no holder, and the servers are busiest just after them.
+2. Otherwise a census lasts for its pause: 5 seconds with 10,000 holders, and none below 2,000. The pause ends early when all
+   processes that a revocation awaits have confirmed.
 3. After the pause, it lasts until time alone may have changed a finding. While holders follow a change, that is at once.
 4. If a record has arrived or the ACLs have changed, it lasts for six pauses at most.
 
@@ -13,6 +15,7 @@ So a kept census may miss a holder that has just failed. It may show progress an
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -20,12 +23,19 @@ from caserver.common.environment import Clock
 from caserver.server.holders.census import Census, TakeCensus
 from caserver.server.holders.disturbances import disturbance
 from caserver.server.holders.records import Records
-from caserver.server.holders.reported import takes_reports
+from caserver.server.holders.reported import Goal, Reported, takes_reports
 from caserver.server.replication.log import Log
 from caserver.server.replication.selectors import links
 from caserver.server.state.stored.model import CAState
 
 PAUSES_AT_REST = 6  # a large fleet always has renewals and logins, and they must not keep a server counting
+
+
+class _Basis(Struct, frozen=True):
+    """The facts of rule 1."""
+
+    of_steps: object  # a step of a revocation changes them
+    of_holders: object
 
 
 class KeptCensus(Struct, frozen=True):
@@ -34,7 +44,7 @@ class KeptCensus(Struct, frozen=True):
     census: Census
     state: CAState  # for which it was taken
     serial: int  # ``CensusKeeper.taken`` at its start
-    basis: object  # the facts of rule 1, at its start
+    basis: _Basis  # at its start
     ended_at: float  # monotonic
 
 
@@ -65,6 +75,27 @@ class CensusKeeper:
                 return self._kept
             return await self._fresh(since)
 
+    async def for_revocation(self, since: int) -> KeptCensus:
+        """Like ``recent``, but the later steps of a revocation do not end the pause."""
+        async with self._turn:
+            kept = self._kept
+            if kept and kept.basis.of_holders == self._basis().of_holders and self._age(kept) < int(kept.census.pause):
+                return kept
+            return await self._fresh(since)
+
+    async def confirmation(self, awaited: Iterable[Reported], goal: Goal, *, after: int) -> None:
+        """Wait until the senders of these reports have reached the goal, and end the pause.
+
+        Only reports above the record number ``after`` count, so a census that disagrees with them is not repeated at once.
+        """
+        left = {report.key for report in awaited}
+        while left:
+            await self._records.arrival(after)
+            arrived, after = self._records.reports_after(after), self._records.number
+            left.difference_update(report.key for report in arrived if goal.lacking(report) is None)
+        if self._kept and self._kept.census.number < after:
+            self._kept = None
+
     async def fresh(self, since: int) -> KeptCensus:
         """Return a census that began after ``taken`` was ``since``. Callers that wait together share it.
 
@@ -79,8 +110,10 @@ class CensusKeeper:
         lasts = min(lasts, census.presence_lasts)
         if (self._records.number, self._log.state.acl.index) != (census.number, kept.state.acl.index):
             lasts = min(lasts, int(PAUSES_AT_REST * census.pause))
-        age = self._clock.monotonic() - kept.ended_at
-        return kept.basis == self._basis() and age < max(int(census.pause), lasts)
+        return kept.basis == self._basis() and self._age(kept) < max(int(census.pause), lasts)
+
+    def _age(self, kept: KeptCensus) -> float:
+        return self._clock.monotonic() - kept.ended_at
 
     async def _fresh(self, since: int) -> KeptCensus:
         if self._kept and self._kept.serial > since and self._kept.basis == self._basis():
@@ -92,7 +125,8 @@ class CensusKeeper:
         self._kept = KeptCensus(census, state, self.taken, basis, self._clock.monotonic())
         return self._kept
 
-    def _basis(self) -> object:
+    def _basis(self) -> _Basis:
         state, leadership = self._log.state, self._log.leadership
-        decisions = state.roots_index, state.revocation, state.dismissed, state.denied
-        return decisions, disturbance(state, leadership), links(state, leadership), takes_reports(state, leadership)
+        decisions = state.ca_epoch, state.revocation and state.revocation.stolen, state.dismissed, state.denied
+        servers = disturbance(state, leadership), links(state, leadership), takes_reports(state, leadership)
+        return _Basis((state.roots_index, state.revocation), (decisions, servers))

@@ -78,6 +78,7 @@ class Evidence(Struct):
     moving: int = 0  # behind, but without a failure and still in time
     moving_reporters: int = 0  # those of them that will confirm
     awaited: int = 0  # behind, not skipped, and able to confirm or to be confirmed
+    lagging: list[Reported] = field(default_factory=list)  # the reports among them that lack the goal
     undelivered: list[str] = field(default_factory=list)  # trust domains of partners that need a new file
     verified: int = 0  # of the confirmed ones: the roots were seen in each program
     checked: list[FullFinding] = field(default_factory=list)  # those of them that are neither offline nor failing
@@ -344,6 +345,7 @@ class _Judge:
             finding = min((self._of_lagging(holding, *item) for item in lagging), key=_urgency)
             is_moving = any(self._is_moving(*item) for item in lagging)
             evidence.awaited += not finding.is_skipped
+            evidence.lagging += (report for process, report, _ in lagging if not self._is_skipped(process))
             evidence.moving += is_moving
             evidence.moving_reporters += is_moving
             return finding
@@ -392,7 +394,8 @@ class _Judge:
 
     def _is_moving(self, process: Process, report: Reported, lacking: RevocationStep) -> bool:
         """Return whether a process behaves like a healthy one. Even ``-force`` waits for it."""
-        if process.is_away or not self._goal.barred.isdisjoint(report.roots):  # a withdrawal has not waited for it
+        excused = self._goal.leaving if lacking is RevocationStep.WITHDRAW else ()
+        if process.is_away or self._goal.barred.intersection(report.roots).difference(excused):  # it was left behind
             return False
         obstacle = report.obstacle_at(self._timing.now)
         if obstacle == Obstacle.RESTART_DUE:
@@ -422,7 +425,8 @@ class _Judge:
         One that has missed an earlier step has had its time. ``delay`` are the seconds that its files need to arrive.
         """
         timing = self._timing
-        had = timing.waited if lacking is self._goal.step else timing.age if lacking is RevocationStep.ROTATE else inf
+        is_latest = lacking in {self._goal.step, RevocationStep.WITHDRAW}
+        had = timing.waited if is_latest else timing.age if lacking is RevocationStep.ROTATE else inf
         return had + max(0, at - timing.now) < timing.window + GRACE + delay
 
     def _is_skipped(self, process: Process) -> bool:

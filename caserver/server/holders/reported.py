@@ -19,7 +19,7 @@ from caserver.server.holders.identity import read_holder
 from caserver.server.holders.receipt import SHARED_FROM, Receipt
 from caserver.server.raft.ports import Leadership
 from caserver.server.state.machine.removals import withdrawn_ids
-from caserver.server.state.machine.revocation import revoked_roots
+from caserver.server.state.machine.revocation import is_unfinished, revoked_roots
 from caserver.server.state.stored.level_numbers import PRESENCE_LEVEL
 from caserver.server.state.stored.model import CAState
 from caserver.server.state.stored.value import Value
@@ -68,6 +68,11 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
     since: float = 0.0  # epoch seconds; when the servers first heard of this reporter
     trial: str = ""
     verdict: str = ""
+
+    @property
+    def key(self) -> tuple[str, str, str]:
+        """The members that a later report of the same process repeats."""
+        return self.holder, self.service, self.reporter
 
     @property
     def issuer(self) -> str:
@@ -216,6 +221,7 @@ class Goal(Struct, frozen=True):
     linked: frozenset[str]  # roots that may have signed a certificate of a shortened chain
     staying: frozenset[str]
     barred: frozenset[str] = frozenset()  # roots that must have left, whatever the step
+    leaving: frozenset[str] = frozenset()  # those of them for which a revocation still gives the holders time
 
     @classmethod
     def of_today(cls, state: CAState) -> Goal:
@@ -224,6 +230,8 @@ class Goal(Struct, frozen=True):
         if going := [root.id for root in revoked_roots(state)]:
             revoking = cls.without(state, going)
             return replace(goal, step=revoking.step, linked=revoking.linked)
+        if state.revocation and is_unfinished(state):
+            return replace(goal, leaving=frozenset(map(tag_of_id, state.revocation.root_ids)))
         return goal
 
     @classmethod

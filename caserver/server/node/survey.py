@@ -274,7 +274,7 @@ class Surveyor:
         goal = Goal.of_today(state)
         leaves = await in_turns(self._clock, receipts.counting_reissued(state))
         at = epoch_seconds(self._clock)
-        waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN else None
+        waited = _since_last_change(state, at) if goal.step is RevocationStep.SHORTEN or goal.leaving else None
         timing = Timing.of(state, at, receipts.window(state, leaves), waited=waited, at_most=receipts.running_for)
         evidence = await in_turns(self._clock, weighing(state, census, goal, timing))
         found = await in_turns(self._clock, risks(state, census.holdings, evidence.findings, goal, timing))

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from itertools import pairwise
 
 import pytest
 
@@ -16,6 +17,7 @@ from caserver.server.node.survey import UNREAD_FOR, Surveyor
 from tests.testkit.api.acl_world import put
 from tests.testkit.api.led_fleet import QUIET, led_fleet, names
 from tests.testkit.api.revoking import REPORT, read
+from tests.testkit.doubles.fakes import settle
 from tests.testkit.rigs.receipts import record_leaves
 from tests.testkit.waiting import HANG_LIMIT
 
@@ -264,3 +266,54 @@ async def test_the_background_counts_a_large_fleet_only_while_somebody_reads_the
         await world.clock.advance(round_time)
 
         assert await censuses_after("WriteFailed") == 0
+
+
+async def step_of(fleet):
+    await settle()
+    return (await fleet.status())["Step"] if fleet.state.revocation.is_open else "ended"
+
+
+async def test_the_last_report_ends_the_pause_and_each_step_needs_one_census():
+    async with crowded() as crowd:
+        fleet = crowd.fleet
+        await fleet.finish(host="stolen")
+        await fleet.pass_time(QUIET)
+        taken = fleet.world.node.surveyor.taken
+        for step, following in pairwise(("rotate", "shorten", "withdraw", "ended")):
+            await crowd.follow(*range(1, AGENTS))
+            assert await step_of(fleet) == step
+
+            await crowd.follow(0)
+            assert await step_of(fleet) == following
+
+        assert (await fleet.status())["Verified"] == HOLDERS + 1
+        assert fleet.world.node.surveyor.taken == taken + 3
+
+
+async def test_reports_that_confirm_nothing_new_cause_no_census():
+    async with crowded() as crowd:
+        fleet = crowd.fleet
+        await fleet.finish(host="stolen")
+        await crowd.follow(*range(AGENTS))
+        fleet.holders[1].obstacle = "CommandFailed"
+        await fleet.pass_time(QUIET)
+        assert await step_of(fleet) == "shorten"
+        await crowd.follow(*range(AGENTS))
+        await fleet.pass_time(QUIET)
+        taken = fleet.world.node.surveyor.taken
+
+        for _ in range(3):
+            await crowd.follow(0)
+            await settle()
+
+        assert fleet.world.node.surveyor.taken == taken
+
+
+async def test_the_leader_counts_rarely_while_it_awaits_reports():
+    async with crowded() as crowd:
+        await crowd.fleet.finish(host="stolen")
+        taken = crowd.fleet.world.node.surveyor.taken
+
+        await crowd.fleet.world.clock.advance(9 * PAUSE)
+
+        assert crowd.fleet.world.node.surveyor.taken == taken + 2

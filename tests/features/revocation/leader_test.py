@@ -70,7 +70,7 @@ async def test_the_leader_makes_the_rotation_that_a_lost_leader_has_left_out_and
 @pytest.mark.slow
 async def test_the_settle_time_binds_other_callers_and_begins_again_with_a_new_leader(fleet):
     await fleet.finish(host="shop-1", settle="100s")
-    await fleet.run_for(2)
+    await fleet.run_for(1)
     await fleet.pass_time(60)
 
     for query in ({"finish": ""}, {"step": "withdraw"}, {"step": "withdraw", "force": ""}):
@@ -324,3 +324,32 @@ async def test_the_grace_of_a_failed_order_is_not_sent_as_a_planned_move(fleet):
 
     for findings in (report.details.behind, report.details.blockers.named, report.confirmations.findings):
         assert [(each.reason, each.due_at) for each in findings] == [("NoLeaf", 0)]
+
+
+async def test_a_holder_gets_time_for_the_withdrawal_before_it_is_at_risk(fleet):
+    await fleet.pass_time(1000)
+    await fleet.finish(host="shop-1")
+    await fleet.world.clock.advance(1000)
+    while (await fleet.status())["Step"] != "withdraw":
+        await fleet.web.follow()
+        await fleet.world.clock.advance(1)
+
+    async def signals():
+        survey = await fleet.survey()
+        return [holder["Risk"] for holder in survey["Holders"] if holder.get("Risk")], names(survey["Blockers"])
+
+    assert await signals() == ([], [])
+    await fleet.world.clock.advance(100)
+    assert await signals() == (["it still trusts a withdrawn root"], [("host web-1", "Silent")])
+
+
+async def test_the_end_of_the_settle_time_ends_a_longer_pause(fleet):
+    await fleet.finish(host="shop-1", settle="5s")
+    await fleet.world.clock.advance(200)
+    await fleet.web.follow()
+    index = fleet.state.roots_index
+
+    await fleet.world.clock.advance(4.9)
+    assert fleet.state.roots_index == index
+    await fleet.world.clock.advance(0.2)
+    assert fleet.state.roots_index > index

@@ -33,6 +33,7 @@ from caserver.server.authority.writes import Attempt, Write
 from caserver.server.ca_settings.config_reader import SHARED_KEYS
 from caserver.server.ca_settings.configuration import DEFAULT_PROVIDER, OWN_ROOT_KEYS, CAConfiguration
 from caserver.server.holders.census import Census, Lag, TakeCensus
+from caserver.server.holders.census_keeper import CensusKeeper
 from caserver.server.holders.evidence import Timing, weigh
 from caserver.server.holders.exemptions import stranded_by
 from caserver.server.holders.identity import UNKNOWN
@@ -170,22 +171,25 @@ def complete_id(state: CAState, root_id: str) -> str:
 class FormerRoots:
     """Changes roots that are not active, on the leader."""
 
-    def __init__(self, log: Log, *, tasks: ExclusiveTasks, census: TakeCensus, clock: Clock) -> None:
+    def __init__(
+        self, log: Log, *, tasks: ExclusiveTasks, census: TakeCensus, censuses: CensusKeeper, clock: Clock
+    ) -> None:
         self._log = log
         self._tasks = tasks
         self._census = census
+        self._censuses = censuses
         self._clock = clock
 
     async def change(self, write: Write, request: RootRequest, *, has_waited: bool = False) -> Plan:
         """Distrust or withdraw a root, or with ``dry_run`` only return the plan; InvalidConfig if that is not possible.
 
-        ``has_waited``: the caller has decided how long partners and readers of the bundle get, as a revocation does. It also
-        names the holders that stay behind itself.
+        ``has_waited``: the caller has decided how long partners and readers of the bundle get, as a revocation does. It has
+        just counted the holders, and names those that stay behind itself.
         """
         if isinstance(request, ShortenChains) and not (request.dry_run or has_waited):
             await self._await_partners(request.root_id)
         return await write.once(
-            partial(self._change, request, names_losses=not has_waited), repeated=_repeated, turn=self._tasks
+            partial(self._change, request, has_waited=has_waited), repeated=_repeated, turn=self._tasks
         )
 
     async def _await_partners(self, root_id: str) -> None:
@@ -205,7 +209,7 @@ class FormerRoots:
             left = min(CONFIRMED_WITHIN, CONFIRMED_WITHIN - age)
             await wait_at_most(self._clock, max(0, left), self._log.changed(_is_confirmed, False))
 
-    async def _change(self, request: RootRequest, attempt: Attempt, *, names_losses: bool) -> Plan:
+    async def _change(self, request: RootRequest, attempt: Attempt, *, has_waited: bool) -> Plan:
         state = attempt.state
         try:
             plan, command = _decide(state, request, attempt.caller.request_id, epoch_seconds(self._clock))
@@ -215,7 +219,8 @@ class FormerRoots:
             raise
         census = None
         if isinstance(command, PruneRoots) and state.level >= KeepStranded.level and not request.dry_run:
-            census = await self._census(state)
+            count = self._censuses.for_revocation if has_waited else self._censuses.fresh
+            census = (await count(self._censuses.taken)).census
             await keep_stranded(attempt, census, command.root_ids, command.at)
         if not request.dry_run and plan.effect is not Effect.NOTHING:
             plan = replace(plan, index=await _commit(attempt, request, command))
@@ -223,7 +228,7 @@ class FormerRoots:
             return plan
         # Below level 5, this census also keeps the holders that the ledger has just dropped.
         census = census or await self._census(state)
-        if names_losses:
+        if not has_waited:
             losses = _losses(state, census, command.root_ids, command.at)
             is_stolen = any(each.distrusted_at is not None for each in state.roots if each.id in command.root_ids)
             losses += [OLD_ROOTS] if is_stolen and census.pods and not request.dry_run else []

@@ -16,13 +16,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from math import ceil
+from math import ceil, inf
 
 import structlog
 from msgspec import UNSET, Struct
 from msgspec.structs import asdict, replace
 
-from caserver.common.awaiting import wait_at_most
+from caserver.common.awaiting import first, wait_at_most
 from caserver.common.environment import Clock, epoch_seconds
 from caserver.common.note_codes import NoteCode
 from caserver.common.notes import Note
@@ -82,7 +82,8 @@ from caserver.server.state.stored.revocation_commands import (
 )
 
 _SHOWN_MAX = 64  # characters of an unknown name
-# Seconds between two assessments of the leader. They grow with the time that a step has taken, and with the cost of a census.
+# Seconds between two assessments of the leader, unless the awaited holders confirm earlier.
+# They grow with the time that a step has taken, and with the cost of a census.
 _PAUSE_MIN = 0.25
 _PAUSE_BLOCKED = 4.0
 _PAUSE_IDLE = 10.0  # after a failed step, and while only a caller can continue the revocation
@@ -153,8 +154,8 @@ class Revocations:
         while True:
             await self._log.changed(_is_watched, False)
             if _needs_no_caller(self._log.state, self._log.leadership) and await self.take_due_steps():
-                seen = state_key(self._log.state)
-                await wait_at_most(self._clock, self._pause(), self._log.changed(_select_key, seen))
+                change = self._log.changed(_select_key, state_key(self._log.state))
+                await first(change, self._assessor.confirmation(), self._clock.sleep(self._pause()))
             else:
                 with suppress(CaserverError):  # it would stop this server, and then each next leader; readers get it
                     await self._recent_assessment()
@@ -182,8 +183,11 @@ class Revocations:
         return not self._fault
 
     def _pause(self) -> float:
+        """Return the seconds until the next assessment. The end of the last timer may permit a step, so it ends the pause."""
         pause = min(_PAUSE_SHARE * self._assessor.waited(), _PAUSE_BLOCKED)
-        return max(_PAUSE_MIN, pause, self._latest.pause if self._latest else 0.0)
+        if self._latest:
+            pause = min(max(pause, self._latest.pause), self._latest.report.reissue_left or inf)
+        return max(_PAUSE_MIN, pause)
 
     async def read(self, _caller: Caller, request: ReadRevocation) -> RevocationReport:
         """Return how far the latest revocation is; NotFound if there was none."""

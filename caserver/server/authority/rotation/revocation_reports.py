@@ -5,6 +5,7 @@ The timers here are in the memory of the leader. So a new leader starts them aga
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 
 from msgspec import UNSET, Struct
@@ -19,7 +20,7 @@ from caserver.server.authority.machines.revoking import departure_warnings
 from caserver.server.authority.rotation import revocation_plan as plans
 from caserver.server.authority.rotation.former_roots import pods_ending_with
 from caserver.server.authority.rotation.revocation_progress import Move, StepStatus, is_too_early, judge, next_move
-from caserver.server.holders.census import Census, TakeCensus
+from caserver.server.holders.census import PAUSE_MAX, Census, TakeCensus
 from caserver.server.holders.census_keeper import CensusKeeper, KeptCensus
 from caserver.server.holders.evidence import Evidence, Timing, weighing
 from caserver.server.holders.findings import NAMED_MAX, Group
@@ -32,6 +33,9 @@ from caserver.server.replication.log import Log
 from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import deliveries, is_held, job_of
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
+
+# While reports are awaited, a census only shows the progress. It slows them, and the last report ends the pause anyway.
+_PAUSES_FOR_PROGRESS = 4
 
 
 def state_key(state: CAState) -> object:
@@ -46,6 +50,15 @@ class _Weighed(Struct, frozen=True):
     evidence: Evidence
     is_fresh: bool  # the census began after the request for it
     pause: float  # seconds until the next census is due
+
+
+class _Judged(Struct, frozen=True):
+    """The evidence of a kept census, without that census."""
+
+    key: object  # the census and the step
+    evidence: Evidence
+    goal: Goal
+    number: int  # of the latest record in the census
 
 
 class Assessment(Struct, frozen=True):
@@ -84,7 +97,8 @@ class Assessor:
         self._step_seen: tuple[object, float] = None, 0.0  # the present step, and since when (monotonic)
         self._settling_since: dict[bool, float] = {}  # with and without force: since when no holder is awaited in it
         self._leaves: tuple[object, int] = None, 0  # see ``_window``
-        self._evidence: tuple[object, Evidence] | None = None  # see ``_weigh_kept``
+        self._judged: _Judged | None = None
+        self._weighing = asyncio.Lock()
 
     async def assess(
         self, state: CAState, *, force: bool = False, delivered: Sequence[str] = (), is_for_display: bool = False
@@ -109,7 +123,7 @@ class Assessor:
 
         weighed = await self._weigh(state, going, timing, suffices=suffices)
         if has_ended:
-            self._evidence = None  # frees its memory
+            self._judged = None  # frees its memory
         census = weighed.census
         has_reports = takes_reports(state, self._log.leadership)
         status = judge(
@@ -143,24 +157,40 @@ class Assessor:
         """Judge the holders by the kept census if its evidence ``suffices``, and otherwise by a fresh one."""
         if state_key(state) != state_key(self._log.state):  # a plan
             census = await self._census(state, always=True)
-            return _Weighed(census, await self._evidence_of(state, census, going, timing), True, census.pause)
+            evidence = await self._evidence_of(state, census, going, timing)
+            return _Weighed(census, evidence, True, census.pause)
         since = self._censuses.taken
-        weighed = await self._weigh_kept(await self._censuses.recent(since), since, going, timing)
+        weighed = await self._weigh_kept(state, await self._censuses.for_revocation(since), since, going, timing)
         if weighed.is_fresh or suffices(weighed.evidence):
             return weighed
         del weighed  # its census would stay in memory beside the next one
-        return await self._weigh_kept(await self._censuses.fresh(since), since, going, timing)
+        return await self._weigh_kept(state, await self._censuses.fresh(since), since, going, timing)
 
-    async def _weigh_kept(self, kept: KeptCensus, since: int, going: Sequence[RootID], timing: Timing) -> _Weighed:
-        """Judge each census only once, because that takes about as long as the census."""
-        key = kept.serial, going
-        if self._evidence is None or self._evidence[0] != key:
-            self._evidence = key, await self._evidence_of(kept.state, kept.census, going, timing)
-        pause = kept.ended_at + kept.census.pause - self._clock.monotonic()
-        return _Weighed(kept.census, self._evidence[1], kept.serial > since, max(0.0, pause))
+    async def _weigh_kept(
+        self, state: CAState, kept: KeptCensus, since: int, going: Sequence[RootID], timing: Timing
+    ) -> _Weighed:
+        """Judge each census only once for each step, because that takes long, too."""
+        key = kept.serial, state_key(state), going
+        async with self._weighing:
+            if self._judged is None or self._judged.key != key:
+                evidence = await self._evidence_of(state, kept.census, going, timing)
+                self._judged = _Judged(key, evidence, Goal.without(state, going), kept.census.number)
+            evidence = self._judged.evidence
+        pause = min(_PAUSES_FOR_PROGRESS * kept.census.pause, PAUSE_MAX) if evidence.lagging else kept.census.pause
+        pause += kept.ended_at - self._clock.monotonic()
+        return _Weighed(kept.census, evidence, kept.serial > since, max(0.0, pause))
 
     async def _evidence_of(self, state: CAState, census: Census, going: Sequence[RootID], timing: Timing) -> Evidence:
         return await in_turns(self._clock, weighing(state, census, Goal.without(state, going), timing, going=going))
+
+    async def confirmation(self) -> None:
+        """Wait until each process that the latest assessment awaits has reported the step; only a census can tell more."""
+        judged = self._judged
+        if judged is None or not judged.evidence.lagging:
+            await asyncio.Future()  # for ever
+        else:
+            await self._censuses.confirmation(judged.evidence.lagging, judged.goal, after=judged.number)
+            self._judged = None
 
     def waited(self) -> float:
         """Return the seconds that holders have had for the present step under this leader."""
