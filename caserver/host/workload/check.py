@@ -119,6 +119,7 @@ class _Sight(Struct, frozen=True):
     # It names the given roots, but admits a leaf of a withdrawn one. None if its answers do not show that.
     trusts_more: bool | None = False
     name: Name = None  # under which it has answered
+    request: bytes = b""  # for a client certificate
     refused: tuple[peer_roots.Credential, ...] = ()  # the leaves of withdrawn roots that its handshake has refused
 
     def shows(self, given: Given) -> bool:
@@ -176,7 +177,9 @@ class Check:
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.proof = ONLY_WRITTEN
-        self.has_followed = False  # a look since the last change and the last command has verified the identity
+        self._verified: tuple[_Sight, float] | None = (
+            None  # the last look if it has verified the program, and its start
+        )
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
         self._is_split = False  # its answers have differed since the last good look
         self._sampled: tuple[Sequence[bytes], x509.Name] | None = None  # the roots and the issuer at that look
@@ -215,6 +218,18 @@ class Check:
         has_result = self.chain is not None or self.obstacle is not None
         return self._given is not None and not (self._is_loading or has_result)
 
+    def ready_since(self) -> float:
+        """Return the monotonic time of a look after which the program may get its next reload at once; otherwise -inf.
+
+        That look has verified the program, and the next one would notice a lost signal. It would not notice that after a
+        change of a partner's roots, for example, and the program would go on trusting a withdrawn root.
+        """
+        if self._verified is None or (given := self._given) is None or not self._is_loading:
+            return -inf
+        seen, at = self._verified
+        roots = _loaded(given.bundle.roots), _gone_roots(given, self._former), _foreign_roots(given)
+        return -inf if _Sight(seen.chain, peer_roots.names_roots(seen.request, *roots)).shows(given) else at
+
     def expect(self, given: Given | None, *, is_loading: bool, due_at: float = -inf) -> None:
         """Name the identity that the program should have. While a command for it is due, a look would prove nothing.
 
@@ -227,7 +242,7 @@ class Check:
             self._reloads, self._repeat_at, self._restarts = Backoff(*RETRY), -inf, Counter()
             if self._given is not None:
                 self._remember(self._given)
-        self._given, self._is_loading, self.has_followed = given, is_loading, False
+        self._given, self._is_loading = given, is_loading
         self._changed.set()
 
     def _remember(self, given: Given) -> None:
@@ -267,11 +282,13 @@ class Check:
         soon, alarm_at, proven = Backoff(*_SOON), self._clock.monotonic() + GRACE, None
         seldom, undecided = Backoff(_FAILING, _SELDOM), 0
         while not self._changed.is_set():
+            began = self._clock.monotonic()
             seen = await self._workers.run(self._look_at_all, given, self._former, proven)
             await self._save()
             if self._changed.is_set():
                 return
             now, is_loaded = self._clock.monotonic(), seen.shows(given)
+            self._verified = (seen, began) if is_loaded and seen.proof.strength is Strength.VERIFIED else None
             is_still_unseen = seen.unseen is not None and seen.unseen is self._unseen  # so no restart is the cause
             if is_loaded or is_still_unseen or seen.greets or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)
@@ -292,7 +309,6 @@ class Check:
         if self._unseen:  # no program has shown them
             self.chain = self.roots = None
         self.proof = seen.proof if is_loaded or seen.unseen else self.proof.without_port()
-        self.has_followed = is_loaded and self.proof.strength is Strength.VERIFIED
         self.chain = given.leaf.chain if seen.unseen else seen.chain or self.chain
         if is_loaded or seen.unseen:
             self.roots, self.obstacle = roots, None
@@ -453,6 +469,7 @@ class Check:
             other_cas=other_cas,
             trusts_more=admits,
             name=found.name,
+            request=first.request,
             refused=tuple(each for each in revoked if each[0][0] in refused),
         )
 

@@ -2,7 +2,7 @@
 
 One command runs at a time. Equal commands of several services run once. A command that fails is repeated until it succeeds.
 Two runs of a command are some seconds apart: HAProxy, for one, ignores a signal that comes while it still follows the last.
-A check that has seen the result of a run ends that pause.
+A check ends that pause if it has seen the result of the last run, and would notice the loss of the next signal.
 
 A restart is the command for changed roots. The program then reads all its files, so it needs no reload for earlier changes.
 """
@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import math
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -31,8 +32,17 @@ from caserver.common.programs import shown_command, start_problem
 Command = tuple[str, ...]
 
 RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
-# Most runs of a command, and within how many seconds. It may be a restart, and systemd refuses the sixth start in that time.
+# A command runs at most BURST times in BURST_TIME seconds. It may be a restart, and systemd refuses a sixth start in that time.
 BURST, BURST_TIME = 4, 10.0
+# Commands that reload exactly one program. Any other command may also reload a program that no check sees.
+_OF_ONE_PROGRAM = re.compile(
+    r"""(\S*/)?(
+        systemctl\ (reload|(try-)?reload-or-restart)\ [\w@:.-]+(?<!\.target)
+        | nginx(\ \S+)*\ -s\ reload(\ \S+)*
+        | pkill\ -\w+\ -F\ \S+
+    )""",
+    re.VERBOSE,
+)
 
 _log = structlog.get_logger("caserver.workload")
 
@@ -149,9 +159,16 @@ class Commands:
         self._added.set()
         self._on_change()
 
-    def end_pause(self, command: Command) -> None:
-        """Let a command run again at once, because its programs have shown that they have followed its last run."""
-        self._pausing.discard(command)
+    def end_pause(self, command: Command, ready_since: float) -> None:
+        """Let a command run again at once, if its programs were found ready after its last run; the time is monotonic.
+
+        A script keeps its pause. For example, it reloads nginx and HAProxy, and the check sees only nginx. HAProxy would lose
+        the next signal unnoticed, and keep a withdrawn root.
+        """
+        is_ready = command in self._pausing and ready_since >= self._ends[command][-1]
+        if is_ready and _OF_ONE_PROGRAM.fullmatch(" ".join(command)):
+            self._pausing.remove(command)
+            self._added.set()
 
     def _free_at(self, command: Command) -> float:
         """Return when a command may run again; monotonic."""

@@ -273,14 +273,14 @@ class Effects:
         return time <= now
 
     def _end_pauses(self) -> None:
-        """End the pause of each command whose services have all followed. A check speaks only for its own program."""
-        followed = dict[Command, bool]()
+        """End the pause of each reload whose programs are all ready for it. A check speaks only for its own program."""
+        ready = dict[Command, float]()
         for workload in self._delivery.workloads:
-            has_followed = workload in self._checks and self._checks[workload][0].has_followed
-            for command in (workload.command, workload.roots_command):
-                followed[command] = has_followed and followed.get(command, True)
-        for command in filter(followed.get, followed):
-            self._commands.end_pause(command)
+            since = self._checks[workload][0].ready_since() if workload in self._checks else -inf
+            ready[workload.command] = min(since, ready.get(workload.command, inf))
+            ready[workload.roots_command] = -inf  # no look repeats it for an outdated leaf
+        for command, since in ready.items():
+            self._commands.end_pause(command, since)
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
         """Run a check for each of these services that wants one. Other settings need another check."""

@@ -42,13 +42,23 @@ class Rig:
         self.further_roots = ()  # it trusts them without naming them
         self.error = ConnectionRefusedError("refused")  # while it is down
         self.names = {}
+        self.others = {}  # further programs, by the address of their check
 
     async def _execute(self, command):
         self.ran.append((round(self.clock.elapsed), *command))
         await self.clock.sleep(self.seconds)
         if not (self.fails or self.ignores):
             self.load(roots=command == RESTART or not self.workload.roots_command)
+            for program in self.others.values():
+                program.load()
         return "exit code 1" if self.fails else ""
+
+    def add_program(self, workload):
+        """Let the running agent serve a further program, which each command reloads."""
+        self.others[workload.check] = program = Rig(workload.directory)
+        program.workload = workload
+        self.delivery.workloads = (*self.delivery.workloads, workload)
+        self.host.renew(workload.service)
 
     def load(self, *, roots=True):
         self.leaf, bundle = read_files(self.workload)
@@ -79,7 +89,9 @@ class Rig:
             self.newest, commands, next_leaf_in=lambda _: self.leaf_in, on_change=changed.set, **sources
         )
         self.sockets = Sockets(self.newest, lambda: None, changed.set, **sources)
-        self.effects = Effects(delivery, commands, self.sockets, changed, probe=lambda _: self, **sources)
+        self.effects = Effects(
+            delivery, commands, self.sockets, changed, probe=lambda at: self.others.get(at, self), **sources
+        )
         self.effects.state_file = state_file if self.workload.directory else self.directory / "state"
         delivery.workloads = (self.workload,)
         self.delivery = delivery

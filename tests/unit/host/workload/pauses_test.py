@@ -1,12 +1,22 @@
 """Only a check that has seen the result of a command ends the pause before its next run."""
 
+import shlex
+from datetime import UTC, datetime
+from functools import partial
+from ssl import PEM_cert_to_DER_cert
+
 import pytest
 from msgspec.structs import replace
 
+from caserver.client.model.bundles import Partner
 from caserver.common.holder_times import PAUSE
 from caserver.host.workload.check import GRACE
-from caserver.host.workload.commands import BURST, BURST_TIME
-from tests.testkit.host.effect_rig import CHECK, RELOAD, RESTART, Rig
+from caserver.host.workload.commands import BURST_TIME
+from tests.testkit.builders import mesh
+from tests.testkit.doubles.identities import Host
+from tests.testkit.host.effect_rig import CHECK, Rig
+
+RELOAD = ("systemctl", "reload", "web")
 
 
 @pytest.fixture
@@ -29,9 +39,48 @@ async def test_a_successful_check_ends_the_pause(rig, check, seconds):
         assert await seconds_between_runs(rig, rig.host.renew, rig.host.renew) == [seconds]
 
 
-async def test_it_also_ends_the_pause_of_a_restart(rig):
-    async with rig.agent(roots_command=RESTART, check=CHECK):
-        assert await seconds_between_runs(rig, rig.host.add_root, rig.host.add_root) == [1]
+@pytest.mark.parametrize(
+    ("command", "seconds"),
+    [
+        ("/usr/bin/systemctl try-reload-or-restart web@1.service", 1),
+        ("nginx -c /etc/web.conf -s reload", 1),
+        ("pkill -USR2 -F /run/haproxy.pid", 1),
+        ("systemctl reload nginx haproxy", PAUSE),
+        ("systemctl reload mesh.target", PAUSE),
+        ("systemctl reload web*", PAUSE),
+        ("systemctl restart web", PAUSE),
+        ("pkill -HUP haproxy", PAUSE),
+        ("/usr/local/bin/reload-all", PAUSE),
+        ("sh -c 'nginx -s reload && systemctl reload haproxy'", PAUSE),
+    ],
+)
+async def test_a_command_that_may_reload_an_unchecked_program_keeps_its_pause(rig, command, seconds):
+    async with rig.agent(command=tuple(shlex.split(command)), check=CHECK):
+        assert await seconds_between_runs(rig, rig.host.renew, rig.host.renew) == [seconds]
+
+
+@pytest.mark.parametrize(("commands", "seconds"), [({"command": RELOAD}, 1), ({"roots_command": RELOAD}, PAUSE)])
+async def test_new_roots_need_no_pause_unless_they_need_a_restart(rig, commands, seconds):
+    async with rig.agent(check=CHECK, **commands):
+        assert await seconds_between_runs(rig, rig.host.add_root, rig.host.add_root) == [seconds]
+
+
+async def test_a_change_that_the_check_cannot_see_keeps_the_pause(rig):
+    root = PEM_cert_to_DER_cert(mesh.root("ec-384", start=datetime.now(UTC)))
+    add_partner = partial(rig.host.federate, {"eu.example": Partner(("web",), (root,))})
+    async with rig.agent(command=RELOAD, check=CHECK):
+        assert await seconds_between_runs(rig, rig.host.renew, add_partner) == [PAUSE]
+
+
+@pytest.mark.parametrize(("renewed", "seconds"), [(("web", "db"), 1), (("db",), PAUSE)])
+async def test_a_shared_command_keeps_its_pause_unless_each_check_would_notice_a_lost_signal(rig, renewed, seconds):
+    rig.host = Host("web", "db")
+    async with rig.agent(command=RELOAD, check=CHECK):
+        db = replace(rig.workload, service="db", directory=rig.directory.with_name("db"), check=("127.0.0.1", 5432))
+        rig.add_program(db)
+        await rig.after(2 * BURST_TIME)
+
+        assert await seconds_between_runs(rig, rig.host.renew, partial(rig.host.renew, *renewed)) == [seconds]
 
 
 @pytest.mark.parametrize("trait", [{"names_roots": False}, {"is_down": True}], ids=["no roots", "closed port"])
@@ -77,6 +126,6 @@ async def test_a_shared_command_keeps_its_pause_for_a_service_without_a_check(ri
 
 async def test_quick_changes_stay_below_the_start_limit_of_systemd(rig):
     async with rig.agent(command=RELOAD, check=CHECK):
-        intervals = await seconds_between_runs(rig, *[rig.host.renew] * (BURST + 1))
+        intervals = await seconds_between_runs(rig, *[rig.host.renew] * 5)
 
-    assert (intervals[:-1], sum(intervals)) == ([1] * (BURST - 1), BURST_TIME)
+    assert intervals == [1, 1, 1, 7]
