@@ -21,7 +21,7 @@ event loop was held. In the earlier phases, nobody reads the health of the clust
 
 "cpu" is the processor time of all servers, "leader" that of the leader's main thread, and "hosts cpu" that of the simulated
 hosts on the same machine. "MB" is the peak memory of the largest server, and "full gc" counts the full garbage collections of all servers.
- "KB" is the traffic of the hosts, with the headers of
+"KB" is the traffic of the hosts, with the headers of
 IP and TCP. Each limit under "at least" is the time that this limit alone would need. A ratio of seconds shows the growth of the
 cost only if the processor limits both sizes.
 """

@@ -2,7 +2,7 @@
 
 It has the requests and times of ``workload/joining.py``, ``client/feed.py``, ``client/login.py``, ``workload/commands.py`` and
 ``client/reports.py``. To leave the processor to the servers, it has its keys ready and verifies no certificate. With
-``Shared.is_former``, it pauses after each reload like an agent of release 0.5.0; otherwise its check ends that pause.
+``Shared.is_former``, it pauses after each reload like an agent of release 0.5.0; otherwise its check always ends that pause in time.
 
 After its first leaf, it behaves as if it had run for days: its next login and the age of its connection have random
 phases. So a short rest measures the steady state.

@@ -95,7 +95,7 @@ def end_at_once(reason: str) -> NoReturn:
 
 
 def share_one_heap(environ: Mapping[str, str]) -> None:
-    """Let all later threads use one heap of glibc, unless the operator has chosen a number.
+    """Let all later threads use one heap of glibc, unless the operator has set ``MALLOC_ARENA_MAX`` or its tunable.
 
     Otherwise each thread keeps the memory that it has freed, such as that of a snapshot, and no other thread can use it.
     """

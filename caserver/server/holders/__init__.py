@@ -54,7 +54,7 @@ skip            one revocation may go on without a process   in the state, until
 * ``report_table``: stores the reports. ``announcements``: which agents have promised reports.
 * ``lost_hosts``: hosts that a restore has lost, and whose agents still call; they only cause a warning.
   ``lost_calls``: checks their proofs, and notes them as contacts.
-* ``receipt_eviction``: which receipts a full table drops. ``recent_readers``: which reads of a cached leaf need none.
+* ``receipt_eviction``: which receipts a full table drops. ``recent_readers``: which reads of a cached leaf need no receipt.
 * ``pods``: which leaves a pod uses, and when it gets new ones. ``pod_table``: the index of their receipts.
 * ``remedies``: problem and remedy of a finding, which differ for a Secret of Kubernetes.
 * ``progress``: which services have followed a rotation.

@@ -1,7 +1,7 @@
-"""Remembers who has just got a receipt for a cached leaf, so that its next reads need none.
+"""Remembers the clients that have just got a receipt for a cached leaf, so that their next reads need no receipt.
 
 A further receipt would only move the time of the last contact. That time matters after a skip, a dismissal or a leaf of
-another root, so each of those ends the memory at once.
+another root, so each of these events clears the set at once.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _MOST = 20_000  # reads; further ones get a receipt each time
 
 
 class RecentReaders:
-    """The reads of the last seconds. A read is any value that names both a caller and a leaf."""
+    """The reads of the last seconds. A read is any value that names both a caller and a leaf, without a secret."""
 
     def __init__(self, log: Log, clock: Clock) -> None:
         self._log = log

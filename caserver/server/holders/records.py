@@ -25,6 +25,7 @@ from caserver.pki.effect_report import tag_of_id
 from caserver.server.holders.census import Census
 from caserver.server.holders.contacts import ContactRecord, ContactTable, OwnContacts
 from caserver.server.holders.counting import count_holders
+from caserver.server.holders.exemptions import exemption_times
 from caserver.server.holders.lost_calls import LostCalls
 from caserver.server.holders.pod_table import MaySign, PodTable
 from caserver.server.holders.pods import Pod, PodReceipt, Signer, pod_holder
@@ -46,7 +47,9 @@ RECEIPTS_MAX = 100_000  # then a quarter is evicted
 _RECOUNT_WINDOW = 4
 _RECOUNT_PLAN = 1000
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
-UPDATE_AT_REST = 600.0  # seconds between two receipts of a client that keeps reading a leaf; each one causes a census
+UPDATE_AT_REST = (
+    600.0  # seconds between two receipts of a client that keeps reading a leaf; each receipt causes a census
+)
 _TICK = 1e-6  # seconds
 _SWEEP_MIN = 1000  # receipts
 
@@ -92,6 +95,7 @@ class Records(ABC):
         self._tallies = Tallies(self._process)
         self._counted: tuple[object, int, int] = (None, 0, 0)  # occasion, changes until then, result
         self._restore = (0, 0)
+        self._exempted: tuple[object, float] = None, 0.0  # see ``_last_exemption``
         self._may_sign = may_sign
         self._pods = PodTable(may_sign)
         self._reports = ReportTable(clock)
@@ -126,10 +130,17 @@ class Records(ABC):
             self._tally(self._tallies.count(leaf.root_id, leaf.not_after, leaf.index))
 
     def _needs_no_update(self, receipt: Receipt) -> bool:
-        """Whether a receipt is recent, and its holder can neither have had another root since, nor be dismissed."""
+        """Whether a receipt is recent, and neither another root nor a skip or dismissal can have come since."""
+        if len(self._log.state.roots) > 1 or self._log.leadership.leader is None:
+            return False
+        return receipt.at > max(self._last_exemption(), self._clock.now().timestamp() - UPDATE_AT_REST)
+
+    def _last_exemption(self) -> float:
+        """Return the time of the latest skip or dismissal; 0 without any."""
         state = self._log.state
-        is_at_rest = len(state.roots) == 1 and self._log.leadership.leader is not None and not state.dismissed
-        return is_at_rest and self._clock.now().timestamp() - receipt.at < UPDATE_AT_REST
+        if self._exempted[0] != (decisions := (state.dismissed, state.revocation)):
+            self._exempted = decisions, max(exemption_times(state).values(), default=0.0)
+        return self._exempted[1]
 
     def note_pod(self, leaf: _Leaf, pod: Pod, refresh_at: int, anchor: str) -> None:
         """Note that the signer of a pod got a new leaf for it."""

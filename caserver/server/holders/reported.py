@@ -71,7 +71,7 @@ class Reported(Value, frozen=True, array_like=True, gc=False):
 
     @property
     def key(self) -> tuple[str, str, str]:
-        """The members that a later report of the same process repeats."""
+        """Identifies the process and its service."""
         return self.holder, self.service, self.reporter
 
     @property

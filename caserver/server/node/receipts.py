@@ -25,7 +25,6 @@ from caserver.server.acl.permissions import Caller
 from caserver.server.holders.census import Census
 from caserver.server.holders.contacts import ContactRecord
 from caserver.server.holders.disturbances import Disturbances, disturbance
-from caserver.server.holders.exemptions import exemption_times
 from caserver.server.holders.pod_table import MaySign
 from caserver.server.holders.pods import PodReceipt
 from caserver.server.holders.receipt import Receipt
@@ -157,7 +156,7 @@ class Receipts(Records):
 
     def _observe(self) -> None:
         # A call must get a later time than any skip or dismissal, even if that has the time of a wrong clock.
-        self._latest = max([self._latest, *exemption_times(self._log.state).values()])
+        self._latest = max(self._latest, self._last_exemption())
         self._disturbances.observe({peer.process for name, peer in self._peers.items() if self._can_ask(name)} - {""})
 
     def _can_ask(self, name: str) -> bool:

@@ -117,3 +117,26 @@ async def test_a_census_from_before_a_rotation_is_not_fresh(server):
     await rotation(server.world)
 
     assert (await server.keeper.fresh(0)).state.roots_index == server.world.log.state.roots_index
+
+
+async def revocation(world):
+    await new_token(world)
+    read(await put(world, "/v1/connect/ca/revoke?service=web"))
+
+
+async def shortening(world):
+    former = next(root.id for root in world.log.state.roots if not root.active)
+    read(await put(world, f"/v1/connect/ca/withdraw?shorten&root={former}"))
+
+
+@pytest.mark.parametrize(
+    ("event", "is_kept"), [(shortening, True), (rotation, False), (election, False), (revocation, False)]
+)
+async def test_a_revocation_keeps_its_census_only_across_its_later_steps(server, event, is_kept):
+    keeper = server.keeper
+    await rotation(server.world)
+    first = await keeper.fresh(0)
+    await event(server.world)
+
+    assert (await keeper.for_revocation(keeper.taken) is first) == is_kept
+    assert (await keeper.recent(keeper.taken) is first) is False

@@ -19,10 +19,10 @@ class Reader:
         self.receipts = fleet.world.node.receipts
         self.holder = f"token {token['AccessorID']} at 127.0.0.1"
 
-    async def is_noted(self, query=""):
+    async def is_noted(self, query="", path=LEAF):
         """Read the leaf, and return whether that has caused a record."""
         before = self.receipts.number
-        read(await get(self.world, LEAF + query, self._token["SecretID"]))
+        read(await get(self.world, path + query, self._token["SecretID"]))
         return self.receipts.number > before
 
     async def rotate(self):
@@ -37,7 +37,9 @@ class Reader:
 
 
 async def reader_of(fleet):
-    return Reader(fleet, await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "web"}]))
+    return Reader(
+        fleet, await made_token(fleet.world, ServiceIdentities=[{"ServiceName": "web"}, {"ServiceName": "db"}])
+    )
 
 
 @pytest_asyncio.fixture
@@ -63,7 +65,23 @@ async def test_the_last_contact_follows_the_reads_with_few_receipts(reader, has_
     assert latest == pytest.approx(clock.now().timestamp(), abs=0.5)
 
 
-async def test_each_token_name_and_leaf_gets_its_own_receipt(reader):
+async def test_each_reader_is_noted_again(reader):
+    other = await reader_of(reader.fleet)
+    await reader.rotate()
+    await other.is_noted()
+    reader.world.clock.jump(LASTS)
+
+    assert [await reader.is_noted(), await other.is_noted()] == [True, True]
+
+
+async def test_a_second_leaf_of_a_reader_gets_its_own_receipt(reader):
+    path = LEAF.replace("web", "db")
+    await (await reader_of(reader.fleet)).is_noted(path=path)
+
+    assert await reader.is_noted(path=path)
+
+
+async def test_each_token_and_name_gets_its_own_receipt(reader):
     other = await reader_of(reader.fleet)
 
     assert [await other.is_noted(), await reader.is_noted("?holder=a"), await reader.is_noted("?holder=b")] == [
@@ -102,6 +120,31 @@ async def test_a_read_ends_a_dismissal_at_once(reader):
 
     assert await reader.is_noted()
     assert await reader.listed()
+
+
+async def test_the_dismissal_of_another_holder_causes_one_receipt(reader):
+    other = await reader_of(reader.fleet)
+    await other.is_noted()
+    await reader.fleet.pass_time(QUIET)
+    read(await reader.fleet.dismiss(name=other.holder))
+    noted = []
+    for _ in range(3):
+        reader.world.clock.jump(LASTS)
+        noted.append(await reader.is_noted())
+
+    assert noted == [True, False, False]
+
+
+async def test_a_read_ends_a_skip_at_once(reader):
+    fleet = reader.fleet
+    await fleet.checked("stolen")
+    await fleet.finish(host="stolen", settle="500s")
+    await reader.world.clock.advance(60)
+    await reader.is_noted()
+    await fleet.finish("skip-away")
+    assert fleet.state.revocation.job.skipped
+
+    assert await reader.is_noted()
 
 
 async def test_a_server_without_a_leader_notes_each_read():

@@ -304,6 +304,7 @@ async def test_reports_that_confirm_nothing_new_cause_no_census():
 
         for _ in range(3):
             await crowd.follow(0)
+            await fleet.holders[1].report()
             await settle()
 
         assert fleet.world.node.surveyor.taken == taken
@@ -317,3 +318,29 @@ async def test_the_leader_counts_rarely_while_it_awaits_reports():
         await crowd.fleet.world.clock.advance(9 * PAUSE)
 
         assert crowd.fleet.world.node.surveyor.taken == taken + 2
+
+
+async def test_the_leader_does_not_await_the_report_of_a_skipped_holder():
+    async with crowded() as crowd:
+        fleet = crowd.fleet
+        await fleet.stop(await fleet.checked("off"))
+        await fleet.finish("skip-away", host="stolen")
+        await fleet.pass_time(100)
+        assert await step_of(fleet) == "rotate"
+
+        await crowd.follow(*range(AGENTS))
+
+        assert await step_of(fleet) == "shorten"
+
+
+async def test_a_manual_withdrawal_counts_the_holders_anew():
+    async with crowded() as crowd:
+        world = crowd.fleet.world
+        former = crowd.fleet.state.active_root.id
+        read(await put(world, "/v1/connect/ca/rotate"))
+        await world.node.surveyor.current()
+        taken = world.node.surveyor.taken
+
+        read(await put(world, f"/v1/connect/ca/withdraw?root={former}"))
+
+        assert world.node.surveyor.taken > taken

@@ -353,3 +353,17 @@ async def test_the_end_of_the_settle_time_ends_a_longer_pause(fleet):
     assert fleet.state.roots_index == index
     await fleet.world.clock.advance(0.2)
     assert fleet.state.roots_index > index
+
+
+async def test_a_holder_that_has_missed_the_rotation_gets_no_time_in_the_last_step(fleet):
+    late = await fleet.checked("late")
+    await fleet.stop(late)
+    await fleet.finish("skip-away", host="shop-1")
+    while (await fleet.status())["Step"] != "withdraw":
+        await fleet.web.follow()
+        await fleet.world.clock.advance(1)
+    late.is_running = True
+    await late.report()
+
+    at_risk = [holder["Holder"] for holder in (await fleet.survey())["Holders"] if holder.get("Risk")]
+    assert at_risk == ["host late"]

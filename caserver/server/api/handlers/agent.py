@@ -162,8 +162,7 @@ def ready_leaf(node: NodeView, call: Call) -> Reply | None:
 
 
 def _leaf_reply(node: NodeView, call: Call, cached: CachedLeaf) -> Reply:
-    token = call.options.token
-    read = cached.leaf.serial, token and token.reveal(), call.address, call.options.flags.get("holder")
+    read = cached.leaf.serial, hash(call.options.token), call.address, call.options.flags.get("holder")
     note = None if read in node.receipts.readers else partial(_note_read, node, read, cached, call.holder(node))
     headers = _cache_headers(hit=cached.hit, age=cached.age)
     headers["X-Consul-Index"] = str(cached.index)

@@ -34,7 +34,7 @@ from caserver.server.state.machine.federation_apply import partners_of
 from caserver.server.state.machine.revocation import deliveries, is_held, job_of
 from caserver.server.state.stored.model import CAState, Revocation, RootID, Stolen
 
-# While reports are awaited, a census only shows the progress. It slows them, and the last report ends the pause anyway.
+# While reports are awaited, a census only shows the progress, and delays the reports. The last report ends the pause.
 _PAUSES_FOR_PROGRESS = 4
 
 
@@ -184,13 +184,13 @@ class Assessor:
         return await in_turns(self._clock, weighing(state, census, Goal.without(state, going), timing, going=going))
 
     async def confirmation(self) -> None:
-        """Wait until each process that the latest assessment awaits has reported the step; only a census can tell more."""
+        """Wait until each process that the latest assessment awaits has reported the present step."""
         judged = self._judged
         if judged is None or not judged.evidence.lagging:
             await asyncio.Future()  # for ever
         else:
             await self._censuses.confirmation(judged.evidence.lagging, judged.goal, after=judged.number)
-            self._judged = None
+            self._judged = None  # it would stay in memory beside the next census
 
     def waited(self) -> float:
         """Return the seconds that holders have had for the present step under this leader."""
