@@ -177,9 +177,7 @@ class Check:
         self.chain: Chain | None = None  # what the program has; None if that is unknown
         self.roots: Roots | None = None
         self.proof = ONLY_WRITTEN
-        self._verified: tuple[_Sight, float] | None = (
-            None  # the last look if it has verified the program, and its start
-        )
+        self._verified: tuple[Given, _Sight, float] | None = None  # the last look, if it has verified the program
         self._other_cas = ""  # it names only these CAs, and no handshake shows that it accepts mesh clients
         self._is_split = False  # its answers have differed since the last good look
         self._sampled: tuple[Sequence[bytes], x509.Name] | None = None  # the roots and the issuer at that look
@@ -221,14 +219,18 @@ class Check:
     def ready_since(self) -> float:
         """Return the monotonic time of a look after which the program may get its next reload at once; otherwise -inf.
 
-        That look has verified the program, and the next one would notice a lost signal. It would not notice that after a
-        change of a partner's roots, for example, and the program would go on trusting a withdrawn root.
+        That look has verified the program, and a later look would notice a lost signal. No look shows the roots of a
+        partner, so after their change the program could go on trusting a withdrawn root.
         """
         if self._verified is None or (given := self._given) is None or not self._is_loading:
             return -inf
-        seen, at = self._verified
-        roots = _loaded(given.bundle.roots), _gone_roots(given, self._former), _foreign_roots(given)
-        return -inf if _Sight(seen.chain, peer_roots.names_roots(seen.request, *roots)).shows(given) else at
+        before, seen, at = self._verified
+        if given.bundle.roots == before.bundle.roots:
+            is_visible = seen.chain != given.leaf.chain
+        else:
+            roots = _loaded(given.bundle.roots), _gone_roots(given, self._former), _foreign_roots(given)
+            is_visible = peer_roots.names_roots(seen.request, *roots) is False
+        return at if is_visible and given.foreign == before.foreign else -inf
 
     def expect(self, given: Given | None, *, is_loading: bool, due_at: float = -inf) -> None:
         """Name the identity that the program should have. While a command for it is due, a look would prove nothing.
@@ -288,7 +290,7 @@ class Check:
             if self._changed.is_set():
                 return
             now, is_loaded = self._clock.monotonic(), seen.shows(given)
-            self._verified = (seen, began) if is_loaded and seen.proof.strength is Strength.VERIFIED else None
+            self._verified = (given, seen, began) if is_loaded and seen.proof.strength is Strength.VERIFIED else None
             is_still_unseen = seen.unseen is not None and seen.unseen is self._unseen  # so no restart is the cause
             if is_loaded or is_still_unseen or seen.greets or now >= alarm_at:
                 self._note(given, seen, is_loaded=is_loaded)

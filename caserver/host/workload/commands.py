@@ -2,7 +2,7 @@
 
 One command runs at a time. Equal commands of several services run once. A command that fails is repeated until it succeeds.
 Two runs of a command are some seconds apart: HAProxy, for one, ignores a signal that comes while it still follows the last.
-A check ends that pause if it has seen the result of the last run, and would notice the loss of the next signal.
+A check ends that pause if it has verified the program since the last run, and would notice the loss of the next signal.
 
 A restart is the command for changed roots. The program then reads all its files, so it needs no reload for earlier changes.
 """
@@ -34,7 +34,7 @@ Command = tuple[str, ...]
 RETRY = (5.0, 15.0)  # seconds until the first and the last repetition; doubled each time
 # A command runs at most BURST times in BURST_TIME seconds. It may be a restart, and systemd refuses a sixth start in that time.
 BURST, BURST_TIME = 4, 10.0
-# Commands that reload exactly one program. Any other command may also reload a program that no check sees.
+# Commands for one unit of systemd, or for one process. Any other command may also reload a program that no check sees.
 _OF_ONE_PROGRAM = re.compile(
     r"""(\S*/)?(
         systemctl\ (reload|(try-)?reload-or-restart)\ [\w@:.-]+(?<!\.target)

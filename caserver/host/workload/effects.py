@@ -276,9 +276,10 @@ class Effects:
         """End the pause of each reload whose programs are all ready for it. A check speaks only for its own program."""
         ready = dict[Command, float]()
         for workload in self._delivery.workloads:
-            since = self._checks[workload][0].ready_since() if workload in self._checks else -inf
-            ready[workload.command] = min(since, ready.get(workload.command, inf))
-            ready[workload.roots_command] = -inf  # no look repeats it for an outdated leaf
+            is_watched = workload in self._checks and not workload.roots_command  # a planned restart suspends the check
+            since = self._checks[workload][0].ready_since() if is_watched else -inf
+            for command in (workload.command, workload.roots_command):
+                ready[command] = min(since, ready.get(command, inf))
         for command, since in ready.items():
             self._commands.end_pause(command, since)
 

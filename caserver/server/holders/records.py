@@ -47,9 +47,8 @@ RECEIPTS_MAX = 100_000  # then a quarter is evicted
 _RECOUNT_WINDOW = 4
 _RECOUNT_PLAN = 1000
 _READ_EVERY, _READ_LASTS = 60, HOUR  # seconds between two notes of a reader of the bundle, and for which one counts
-UPDATE_AT_REST = (
-    600.0  # seconds between two receipts of a client that keeps reading a leaf; each receipt causes a census
-)
+# Seconds between two receipts of a client that keeps reading a leaf. Each receipt causes a census.
+UPDATE_AT_REST = 600.0
 _TICK = 1e-6  # seconds
 _SWEEP_MIN = 1000  # receipts
 
@@ -357,7 +356,8 @@ class Records(ABC):
         return min(self._clock.now().timestamp(), self._expiry_max)
 
     def _next_time(self) -> float:
-        return max(self._clock.now().timestamp(), self._latest + _TICK)
+        """A call must get a later time than any skip or dismissal, even if that has the time of a wrong clock."""
+        return max(self._clock.now().timestamp(), self._latest + _TICK, self._last_exemption() + _TICK)
 
     def _note_arrival(self, at: float) -> None:
         self._latest = max(self._latest, at)

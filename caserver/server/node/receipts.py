@@ -155,8 +155,6 @@ class Receipts(Records):
             peer.due.set()
 
     def _observe(self) -> None:
-        # A call must get a later time than any skip or dismissal, even if that has the time of a wrong clock.
-        self._latest = max(self._latest, self._last_exemption())
         self._disturbances.observe({peer.process for name, peer in self._peers.items() if self._can_ask(name)} - {""})
 
     def _can_ask(self, name: str) -> bool:

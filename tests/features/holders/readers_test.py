@@ -112,11 +112,13 @@ async def test_a_read_after_the_release_of_the_leaf_is_noted_at_once(reader):
     assert await reader.is_noted()
 
 
-async def test_a_read_ends_a_dismissal_at_once(reader):
+@pytest.mark.parametrize("lag", [0, 5], ids=["same clock", "a clock behind the leader's"])
+async def test_a_read_ends_a_dismissal_at_once(reader, lag):
     await reader.fleet.pass_time(QUIET)
     await reader.is_noted()
     read(await reader.fleet.dismiss(name=reader.holder))
     assert not await reader.listed()
+    reader.world.clock.set_wall(-lag)
 
     assert await reader.is_noted()
     assert await reader.listed()

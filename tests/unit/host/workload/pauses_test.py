@@ -14,7 +14,7 @@ from caserver.host.workload.check import GRACE
 from caserver.host.workload.commands import BURST_TIME
 from tests.testkit.builders import mesh
 from tests.testkit.doubles.identities import Host
-from tests.testkit.host.effect_rig import CHECK, Rig
+from tests.testkit.host.effect_rig import CHECK, RESTART, Rig
 
 RELOAD = ("systemctl", "reload", "web")
 
@@ -65,9 +65,19 @@ async def test_new_roots_need_no_pause_unless_they_need_a_restart(rig, commands,
         assert await seconds_between_runs(rig, rig.host.add_root, rig.host.add_root) == [seconds]
 
 
-async def test_a_change_that_the_check_cannot_see_keeps_the_pause(rig):
-    root = PEM_cert_to_DER_cert(mesh.root("ec-384", start=datetime.now(UTC)))
-    add_partner = partial(rig.host.federate, {"eu.example": Partner(("web",), (root,))})
+async def test_a_service_with_a_restart_keeps_the_pause_of_its_reload(rig):
+    async with rig.agent(command=RELOAD, roots_command=RESTART, check=CHECK):
+        assert await seconds_between_runs(rig, rig.host.renew, rig.host.renew) == [PAUSE]
+
+
+@pytest.mark.parametrize("has_new_leaf", [False, True])
+async def test_a_change_that_the_check_cannot_see_keeps_the_pause(rig, has_new_leaf):
+    def add_partner():
+        root = PEM_cert_to_DER_cert(mesh.root("ec-384", start=datetime.now(UTC)))
+        rig.host.federate({"eu.example": Partner(("web",), (root,))})
+        if has_new_leaf:
+            rig.host.renew()
+
     async with rig.agent(command=RELOAD, check=CHECK):
         assert await seconds_between_runs(rig, rig.host.renew, add_partner) == [PAUSE]
 
