@@ -7,14 +7,13 @@ old meanwhile, so only a full collection would free a cycle among them.
 from __future__ import annotations
 
 import asyncio
-import re
 import ssl
 from collections.abc import Callable
 from itertools import cycle, islice, product
-from pathlib import Path
 from statistics import median
 
 from scripts.benchmarks.fleet_cluster import full_collections, releases, servers
+from scripts.benchmarks.waiters import memory
 from tests.testkit.processes.cluster import LOOPBACK, MANAGEMENT, Cluster, Node, free_ports
 
 CLIENTS = 720  # in a wave
@@ -56,7 +55,7 @@ async def _wave(cluster: Cluster, entrances: list[_Entrance]) -> list[float]:
         writer.write(request.encode())
         writers.append(writer)
     await asyncio.to_thread(_replace_root, cluster.leader())
-    sizes = [_megabytes(node) for node in cluster]
+    sizes = [memory(node) / 1e6 for node in cluster]
     for writer, is_orderly in zip(writers, cycle((True, False)), strict=False):
         writer.close() if is_orderly else writer.transport.abort()
     await asyncio.gather(*(writer.wait_closed() for writer in writers), return_exceptions=True)
@@ -67,8 +66,3 @@ def _replace_root(leader: Node) -> None:
     former = leader.get("/v1/connect/ca/roots").json()["ActiveRootID"]
     leader.put("/v1/connect/ca/rotate", token=MANAGEMENT).json()
     leader.put(f"/v1/connect/ca/withdraw?root={former}", token=MANAGEMENT).json()
-
-
-def _megabytes(node: Node) -> float:
-    status = Path(f"/proc/{node.process and node.process.pid}/status").read_text()
-    return int(re.findall(r"VmRSS:\s*(\d+)", status)[0]) * 1024 / 1e6
