@@ -157,8 +157,8 @@ class Assessor:
         """Judge the holders by the kept census if its evidence ``suffices``, and otherwise by a fresh one."""
         if state_key(state) != state_key(self._log.state):  # a plan
             census = await self._census(state, always=True)
-            evidence = await self._evidence_of(state, census, going, timing)
-            return _Weighed(census, evidence, True, census.pause)
+            steps = weighing(state, census, Goal.without(state, going), timing, going=going)
+            return _Weighed(census, await in_turns(self._clock, steps), True, census.pause)
         since = self._censuses.taken
         weighed = await self._weigh_kept(state, await self._censuses.for_revocation(since), since, going, timing)
         if weighed.is_fresh or suffices(weighed.evidence):
@@ -173,15 +173,13 @@ class Assessor:
         key = kept.serial, state_key(state), going
         async with self._weighing:
             if self._judged is None or self._judged.key != key:
-                evidence = await self._evidence_of(state, kept.census, going, timing)
-                self._judged = _Judged(key, evidence, Goal.without(state, going), kept.census.number)
+                goal = Goal.without(state, going)
+                evidence = await in_turns(self._clock, weighing(state, kept.census, goal, timing, going=going))
+                self._judged = _Judged(key, evidence, goal, kept.census.number)
             evidence = self._judged.evidence
         pause = min(_PAUSES_FOR_PROGRESS * kept.census.pause, PAUSE_MAX) if evidence.lagging else kept.census.pause
         pause += kept.ended_at - self._clock.monotonic()
         return _Weighed(kept.census, evidence, kept.serial > since, max(0.0, pause))
-
-    async def _evidence_of(self, state: CAState, census: Census, going: Sequence[RootID], timing: Timing) -> Evidence:
-        return await in_turns(self._clock, weighing(state, census, Goal.without(state, going), timing, going=going))
 
     async def confirmation(self) -> None:
         """Wait until each process that the latest assessment awaits has reported the present step."""
