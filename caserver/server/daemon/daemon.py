@@ -55,7 +55,7 @@ from caserver.server.daemon.process import (
     configure_logs,
     end_at_once,
     explain,
-    share_one_heap,
+    keep_little_free_memory,
 )
 from caserver.server.daemon.reloading import Reloading
 from caserver.server.daemon.sealed_secret import SealedSecret, copied_by_unit
@@ -94,7 +94,7 @@ def run(config: AgentConfig, *, read: Callable[[], AgentConfig] | None = None, r
     ``read`` reads all settings again for a reload; InvalidConfig if they are invalid. Without it, a reload only reads the
     files again that ``config`` names. ``restore`` is a snapshot with which an empty data directory begins.
     """
-    share_one_heap(os.environ)
+    keep_little_free_memory(os.environ)
     configure_logs(config, SystemClock())
     for warning in config.warnings:
         _log.warning(warning)

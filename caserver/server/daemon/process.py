@@ -25,7 +25,12 @@ EXIT_FAILED = 1
 # New objects before a collection of the youngest generation; such collections before one of the next generation; and so on.
 # A full collection visits each waiting connection, and holds both threads meanwhile. Closed connections leave no garbage.
 GC_THRESHOLDS = (1_000, 5, 2_000)
-_M_ARENA_MAX = -8  # of glibc's malloc.h
+# The name of a setting of glibc's allocator, its number in malloc.h, and its value.
+_ALLOCATOR = (
+    ("arena_max", -8, 1),  # all later threads use one heap, so each can use what another has freed
+    ("mmap_threshold", -3, 1 << 20),  # larger blocks, such as a snapshot, return to the system when they are freed
+    ("trim_threshold", -1, 2 << 20),  # the buffer of a read from a socket does not, because the next read needs one
+)
 
 _DISK_FAILED = (
     "repair or replace the disk of data_dir; if the data is lost, restore a backup (a single server), or start with "
@@ -94,14 +99,13 @@ def end_at_once(reason: str) -> NoReturn:
     os._exit(EXIT_FAILED)
 
 
-def share_one_heap(environ: Mapping[str, str]) -> None:
-    """Let all later threads use one heap of glibc, unless the operator has set ``MALLOC_ARENA_MAX`` or its tunable.
-
-    Otherwise each thread keeps the memory that it has freed, such as that of a snapshot, and no other thread can use it.
-    """
-    if "MALLOC_ARENA_MAX" not in environ and "arena_max" not in environ.get("GLIBC_TUNABLES", ""):
-        with suppress(AttributeError):  # another C library
-            ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
+def keep_little_free_memory(environ: Mapping[str, str]) -> None:
+    """Set the allocator of glibc, except for the settings that the operator has given as a variable or a tunable."""
+    for name, number, value in _ALLOCATOR:
+        variable = f"MALLOC_{name.upper()}"
+        if {variable, f"{variable}_"}.isdisjoint(environ) and name not in environ.get("GLIBC_TUNABLES", ""):
+            with suppress(AttributeError):  # another C library
+                ctypes.CDLL(None).mallopt(number, value)
 
 
 def collect_garbage_rarely() -> None:

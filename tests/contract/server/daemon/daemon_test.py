@@ -74,8 +74,8 @@ def test_unusable_certificate_files_stop_the_agent_before_its_log_starts(
 
 THREAD_THAT_ALLOCATES = """
 import ctypes, os, threading
-from caserver.server.daemon.process import share_one_heap
-share_one_heap(os.environ)
+from caserver.server.daemon.process import keep_little_free_memory
+keep_little_free_memory(os.environ)
 thread = threading.Thread(target=bytearray, args=(10_000,))
 thread.start()
 thread.join()
@@ -89,9 +89,44 @@ ctypes.CDLL(None).malloc_stats()
     ("environ", "heaps"),
     [({}, 1), ({"MALLOC_ARENA_MAX": "4"}, 2), ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=4"}, 2)],
 )
-def test_all_threads_share_one_heap_unless_the_operator_has_chosen_a_number(environ, heaps):
+def test_all_threads_keep_little_free_memory_unless_the_operator_has_chosen_a_number(environ, heaps):
     command = [sys.executable, "-c", THREAD_THAT_ALLOCATES]
 
     assert (
         subprocess.run(command, env=environ, capture_output=True, text=True, check=True).stderr.count("Arena") == heaps
     )
+
+
+SECOND_SNAPSHOT = """
+import os
+from caserver.server.daemon.process import keep_little_free_memory
+def pages():
+    return int(open("/proc/self/statm").read().split()[1])
+keep_little_free_memory(os.environ)
+snapshot = b"x" * 20_000_000
+del snapshot
+before = pages()
+snapshot = b"x" * 16_000_000
+connections = [b"x" * 20_000 for _ in range(100)]
+del snapshot
+print((pages() - before) * os.sysconf("SC_PAGE_SIZE"))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs glibc")
+@pytest.mark.parametrize(
+    ("environ", "is_kept"),
+    [
+        ({}, False),
+        ({"MALLOC_ARENA_MAX": "4"}, False),
+        ({"MALLOC_MMAP_THRESHOLD_": "30000000"}, True),
+        ({"GLIBC_TUNABLES": "glibc.malloc.mmap_threshold=30000000"}, True),
+    ],
+)
+def test_the_memory_of_a_snapshot_returns_to_the_system_unless_the_operator_wants_it_kept(environ, is_kept):
+    command = [sys.executable, "-c", SECOND_SNAPSHOT]
+
+    kept = int(subprocess.run(command, env=environ, capture_output=True, text=True, check=True).stdout)
+
+    assert (kept > 10_000_000) == is_kept
