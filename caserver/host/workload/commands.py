@@ -18,7 +18,7 @@ import signal
 import subprocess
 import sys
 from collections import defaultdict, deque
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 
 import structlog
@@ -88,12 +88,11 @@ class Commands:
         self._reloads: list[_Reload] = []
         self._restarts: dict[str, _Restart] = {}  # by service
         self._tried: dict[Command, Backoff] = {}  # those that run or have failed
-        self._pausing: set[Command] = set()  # nothing has shown that their programs have followed their last run
+        self._ready_since: Mapping[Command, float] = {}  # see ``note_ready``
         self._ends = defaultdict[Command, deque[float]](lambda: deque([-math.inf] * BURST, BURST))  # of the last runs
         self._added = asyncio.Event()
-        self.restarted_once: set[Command] = (
-            set()
-        )  # the restarts, and the commands with a turn, that ``run_once`` has run
+        # The restarts, and the commands with a turn, that ``run_once`` has run.
+        self.restarted_once: set[Command] = set()
 
     @property
     def waiting(self) -> tuple[Command, ...]:
@@ -159,21 +158,22 @@ class Commands:
         self._added.set()
         self._on_change()
 
-    def end_pause(self, command: Command, ready_since: float) -> None:
-        """Let a command run again at once, if its programs were found ready after its last run; the time is monotonic.
+    def note_ready(self, since: Mapping[Command, float]) -> None:
+        """Note since when the programs of each command are ready for a run; monotonic. A time after its last run ends its pause.
 
         A script keeps its pause. For example, it reloads nginx and HAProxy, and the check sees only nginx. HAProxy would lose
         the next signal unnoticed, and keep a withdrawn root.
         """
-        is_ready = command in self._pausing and ready_since >= self._ends[command][-1]
-        if is_ready and _OF_ONE_PROGRAM.fullmatch(" ".join(command)):
-            self._pausing.remove(command)
+        ready = {command: at for command, at in since.items() if _OF_ONE_PROGRAM.fullmatch(" ".join(command))}
+        if ready != self._ready_since:
+            self._ready_since = ready
             self._added.set()
 
     def _free_at(self, command: Command) -> float:
         """Return when a command may run again; monotonic."""
         ends = self._ends[command]
-        return max(ends[0] + BURST_TIME, ends[-1] + PAUSE if command in self._pausing else -math.inf)
+        is_ready = self._ready_since.get(command, -math.inf) >= ends[-1]
+        return max(ends[0] + BURST_TIME, -math.inf if is_ready else ends[-1] + PAUSE)
 
     async def run(self) -> None:
         """Run the commands when they are due, until cancelled."""
@@ -225,7 +225,6 @@ class Commands:
         self._busy_since = None
         self._on_change()  # its readers run after this call has ended
         self._ends[command].append(self._clock.monotonic())
-        self._pausing.add(command)
         if problem:
             self._postpone(command, pause := backoff.next())
             _log.warning("command failed", command=shown_command(command), problem=problem, retry_after=pause)

@@ -136,7 +136,7 @@ class Effects:
                 self._changed.clear()
                 self._keep_checks(self._delivery.workloads)
                 effects = self.derive()
-                self._end_pauses()
+                self._commands.note_ready(self._ready_since())
                 publish(self._identities.version, effects)
                 left, changed = self._look_at - self._clock.monotonic(), self._changed.wait()
                 await (changed if left == inf else wait_at_most(self._clock, left, changed))
@@ -272,16 +272,15 @@ class Effects:
             self._look_at = min(self._look_at, time)
         return time <= now
 
-    def _end_pauses(self) -> None:
-        """End the pause of each reload whose programs are all ready for it. A check speaks only for its own program."""
+    def _ready_since(self) -> dict[Command, float]:
+        """Return since when all programs of each command are ready for it. A check speaks only for its own program."""
         ready = dict[Command, float]()
         for workload in self._delivery.workloads:
             is_watched = workload in self._checks and not workload.roots_command  # a planned restart suspends the check
             since = self._checks[workload][0].ready_since() if is_watched else -inf
             for command in (workload.command, workload.roots_command):
                 ready[command] = min(since, ready.get(command, inf))
-        for command, since in ready.items():
-            self._commands.end_pause(command, since)
+        return ready
 
     def _keep_checks(self, workloads: Sequence[Workload]) -> None:
         """Run a check for each of these services that wants one. Other settings need another check."""

@@ -6,6 +6,7 @@ from functools import partial
 from ssl import PEM_cert_to_DER_cert
 
 import pytest
+from cryptography import x509
 from msgspec.structs import replace
 
 from caserver.client.model.bundles import Partner
@@ -70,16 +71,36 @@ async def test_a_service_with_a_restart_keeps_the_pause_of_its_reload(rig):
         assert await seconds_between_runs(rig, rig.host.renew, rig.host.renew) == [PAUSE]
 
 
+def add_partner(host):
+    root = PEM_cert_to_DER_cert(mesh.root("ec-384", start=datetime.now(UTC)))
+    host.federate({"eu.example": Partner(("web",), (root,))})
+
+
+def add_root_of_the_same_name(host):
+    bundle = host.identities.bundle
+    name = x509.load_der_x509_certificate(bundle.roots[0]).subject.get_attributes_for_oid(x509.OID_COMMON_NAME)[0].value
+    root = PEM_cert_to_DER_cert(mesh.root("ec-384", name=name, start=datetime.now(UTC)))
+    host.publish(replace(host.identities, bundle=replace(bundle, roots=(*bundle.roots, root))))
+
+
 @pytest.mark.parametrize("has_new_leaf", [False, True])
-async def test_a_change_that_the_check_cannot_see_keeps_the_pause(rig, has_new_leaf):
-    def add_partner():
-        root = PEM_cert_to_DER_cert(mesh.root("ec-384", start=datetime.now(UTC)))
-        rig.host.federate({"eu.example": Partner(("web",), (root,))})
+@pytest.mark.parametrize("change", [add_partner, add_root_of_the_same_name])
+async def test_a_change_that_the_check_cannot_see_keeps_the_pause(rig, change, has_new_leaf):
+    def changes():
+        change(rig.host)
         if has_new_leaf:
             rig.host.renew()
 
     async with rig.agent(command=RELOAD, check=CHECK):
-        assert await seconds_between_runs(rig, rig.host.renew, add_partner) == [PAUSE]
+        assert await seconds_between_runs(rig, rig.host.renew, changes) == [PAUSE]
+
+
+async def test_such_a_change_brings_the_pause_back_for_a_command_that_still_waits(rig):
+    async with rig.agent(command=RELOAD, check=CHECK):
+        await rig.after(5, rig.host.renew)
+        renewals = [rig.host.renew] * 4  # the last one waits for the start limit of systemd
+
+        assert await seconds_between_runs(rig, *renewals, partial(add_partner, rig.host)) == [1, 1, PAUSE]
 
 
 @pytest.mark.parametrize(("renewed", "seconds"), [(("web", "db"), 1), (("db",), PAUSE)])
