@@ -25,11 +25,11 @@ EXIT_FAILED = 1
 # New objects before a collection of the youngest generation; such collections before one of the next generation; and so on.
 # A full collection visits each waiting connection, and holds both threads meanwhile. Closed connections leave no garbage.
 GC_THRESHOLDS = (1_000, 5, 2_000)
-# The name of a setting of glibc's allocator, its number in malloc.h, and its value.
+# Settings of glibc's allocator: the variable, the number in malloc.h, and our value.
 _ALLOCATOR = (
-    ("arena_max", -8, 1),  # all later threads use one heap, so each can use what another has freed
-    ("mmap_threshold", -3, 1 << 20),  # larger blocks, such as a snapshot, return to the system when they are freed
-    ("trim_threshold", -1, 2 << 20),  # the buffer of a read from a socket does not, because the next read needs one
+    ("MALLOC_ARENA_MAX", -8, 1),  # all later threads use one heap, so each can use what another has freed
+    ("MALLOC_MMAP_THRESHOLD_", -3, 1 << 20),  # larger blocks, such as a snapshot, return to the system at once
+    ("MALLOC_TRIM_THRESHOLD_", -1, 2 << 20),  # the buffer of a read from a socket stays for the next read
 )
 
 _DISK_FAILED = (
@@ -101,9 +101,9 @@ def end_at_once(reason: str) -> NoReturn:
 
 def keep_little_free_memory(environ: Mapping[str, str]) -> None:
     """Set the allocator of glibc, except for the settings that the operator has given as a variable or a tunable."""
-    for name, number, value in _ALLOCATOR:
-        variable = f"MALLOC_{name.upper()}"
-        if {variable, f"{variable}_"}.isdisjoint(environ) and name not in environ.get("GLIBC_TUNABLES", ""):
+    for variable, number, value in _ALLOCATOR:
+        tunable = variable.removeprefix("MALLOC_").removesuffix("_").lower()
+        if variable not in environ and tunable not in environ.get("GLIBC_TUNABLES", ""):
             with suppress(AttributeError):  # another C library
                 ctypes.CDLL(None).mallopt(number, value)
 

@@ -89,7 +89,7 @@ ctypes.CDLL(None).malloc_stats()
     ("environ", "heaps"),
     [({}, 1), ({"MALLOC_ARENA_MAX": "4"}, 2), ({"GLIBC_TUNABLES": "glibc.malloc.arena_max=4"}, 2)],
 )
-def test_all_threads_keep_little_free_memory_unless_the_operator_has_chosen_a_number(environ, heaps):
+def test_all_threads_share_one_heap_unless_the_operator_has_chosen_a_number(environ, heaps):
     command = [sys.executable, "-c", THREAD_THAT_ALLOCATES]
 
     assert (
@@ -120,6 +120,7 @@ print((pages() - before) * os.sysconf("SC_PAGE_SIZE"))
     [
         ({}, False),
         ({"MALLOC_ARENA_MAX": "4"}, False),
+        ({"MALLOC_MMAP_THRESHOLD": "30000000"}, False),  # glibc ignores this name
         ({"MALLOC_MMAP_THRESHOLD_": "30000000"}, True),
         ({"GLIBC_TUNABLES": "glibc.malloc.mmap_threshold=30000000"}, True),
     ],
