@@ -136,10 +136,11 @@ class Records(ABC):
 
     def _last_exemption(self) -> float:
         """Return the time of the latest skip or dismissal; 0 without any."""
-        state = self._log.state
-        if self._exempted[0] != (decisions := (state.dismissed, state.revocation)):
-            self._exempted = decisions, max(exemption_times(state).values(), default=0.0)
-        return self._exempted[1]
+        state, (known, at) = self._log.state, self._exempted
+        if known != (decisions := (state.dismissed, state.revocation)):
+            at = max(exemption_times(state).values(), default=0.0)
+        self._exempted = decisions, at  # after a snapshot, only the new objects compare quickly
+        return at
 
     def note_pod(self, leaf: _Leaf, pod: Pod, refresh_at: int, anchor: str) -> None:
         """Note that the signer of a pod got a new leaf for it."""
