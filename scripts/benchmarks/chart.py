@@ -130,7 +130,7 @@ def legend(versions: Mapping[str, str]) -> Iterator[str]:
     x = MARGIN
     y = 44
     for name, version in versions.items():
-        label = f"{name} {version}"
+        label = name if name == version else f"{name} {version}"
         width = 18 + LETTER * len(label)
         if x + width > WIDTH - MARGIN:
             x = MARGIN
