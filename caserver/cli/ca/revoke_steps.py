@@ -126,7 +126,7 @@ class Run:
     def _ask(self, query: Mapping[str, str], *, is_first: bool = False) -> RevocationStatus:
         """Send a request until a leader answers it. That is safe: a repeated request continues."""
         send = partial(self._send, {**query, **self._delivered})
-        report = persistently(send, self._pause, UNFINISHED, is_first=is_first)
+        report = persistently(send, self._pause, UNFINISHED)
         before, self._bundle = self._bundle, (report["RootIDs"], is_withdrawn(report))
         if self._bundle != before and (report["Steps"] or not is_first):
             self._delivered = {}

@@ -56,7 +56,7 @@ class Watch:
     def finish(self, query: Mapping[str, str]) -> RevocationStatus:
         """Return the last report, with the warnings of all. It has ``RootIDs`` if the revocation is unfinished."""
         begin = partial(self._send, finishing(query, self._settle))
-        report = persistently(begin, self._pause, UNFINISHED, is_first=True)
+        report = persistently(begin, self._pause, UNFINISHED)
         self.has_begun = True
         self._narrator.note(report, is_first=True)
         wait = self._wait_for(report)

@@ -238,17 +238,17 @@ def test_each_workload_is_named_once_also_if_it_appears_later():
     ]
 
 
-def test_an_outage_is_waited_for():
+@pytest.mark.parametrize("status", [0, 500])
+def test_an_outage_is_waited_for(status):
     asked = []
 
-    assert run([failure(500), READY, failure(0), failure(503), READY, DONE], asked)["RootIDs"] == []
+    assert run([failure(status), READY, failure(0), failure(503), READY, DONE], asked)["RootIDs"] == []
     assert asked == [{"host": "web-1"}] * 2 + [{"step": "shorten"}] * 3 + [{"step": "withdraw"}]
 
 
 @pytest.mark.parametrize(
     ("answers", "advice"),
     [
-        ([failure(0)], "When a server answers, repeat"),
         ([READY, failure(403)], "status 403"),
         ([READY, *[failure(500)] * OUTAGE_MAX], "may be unfinished; repeat"),
     ],

@@ -2,6 +2,7 @@
 
 import io
 import json
+import socket
 import shlex
 from contextlib import redirect_stdout
 
@@ -49,6 +50,21 @@ def test_the_command_writes_once_and_survives_a_lost_leader():
 
     assert watched.sent == [{"host": "a", "finish": "true"}]
     assert watched.text == "Removed the root aa from the trust bundle."
+
+
+def test_the_command_survives_servers_that_fail_during_its_write():
+    watched = Watched(failure(0), OPEN, DONE)
+
+    assert (watched.sent, watched.report["RootIDs"]) == ([{"host": "a", "finish": "true"}] * 2, [])
+
+
+def test_the_command_does_not_wait_for_an_address_that_has_never_answered(capsys):
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+
+        assert main(["revoke", "-host=a"], {"CASERVER_HTTP_ADDR": f"127.0.0.1:{unused.getsockname()[1]}"}) == 1
+
+    assert "When a server answers, repeat the command" in capsys.readouterr().err
 
 
 def test_force_is_sent_with_each_look_and_keeps_the_unknown_holders():
