@@ -102,16 +102,17 @@ def test_a_drill_on_a_restored_copy_costs_the_original_no_key(kind, tmp_path):
     ):
         with with_traffic(original) as mesh:
             assert "earlier backup then signs nothing" in rotate_and_revoke(original, mesh)
-        needed = active_label(original)
+        needed, backup = active_label(original), newest_backup(original)
+        # tpm2-pkcs11 fails one of two programs that use its database at once. So the copy makes no key while the original
+        # destroys its former ones, and the test asks the servers before it asks the token.
+        wait_until_quiet(original)
 
-        with on_token(hsm, tmp_path / "copy", ("drill",), secret, backup=newest_backup(original)) as copy:
+        with on_token(hsm, tmp_path / "copy", ("drill",), secret, backup=backup) as copy:
             with with_traffic(copy) as mesh:
                 printed = rotate_and_revoke(copy, mesh, "-force")  # the hosts of the original never come
                 assert f"leaves {needed} in the device" in printed
             left = sorted((needed, active_label(copy)))  # each cluster destroys its own former keys
-            # Ask the servers, not the token: tpm2-pkcs11 fails one of two programs that use its database at once.
-            for cluster in (original, copy):
-                wait_until_quiet(cluster)
+            wait_until_quiet(copy)
             assert (hsm.labels(), needed in kept_keys(copy), kept_keys(original)) == (left, True, set())
 
         assert signs(original, tmp_path)
