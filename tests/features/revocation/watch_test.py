@@ -2,8 +2,8 @@
 
 import io
 import json
-import socket
 import shlex
+import socket
 from contextlib import redirect_stdout
 
 import pytest
