@@ -117,8 +117,7 @@ async def test_a_read_ends_a_dismissal_at_once(reader, lag):
     await reader.fleet.pass_time(QUIET)
     await reader.is_noted()
     read(await reader.fleet.dismiss(name=reader.holder))
-    if not lag:  # the read must not rely on a census since the dismissal
-        assert not await reader.listed()
+    assert not await reader.listed()
     reader.world.clock.set_wall(-lag)
 
     assert await reader.is_noted()
