@@ -3,7 +3,6 @@
 import io
 import json
 import shlex
-import socket
 from contextlib import redirect_stdout
 
 import pytest
@@ -13,6 +12,7 @@ from caserver.cli.ca.holder_wait import STALLED_AFTER
 from tests.testkit.cli import older_revocations
 from tests.testkit.cli.led_revocations import DONE, OPEN, Watched, blocked_by, group
 from tests.testkit.cli.older_revocations import failure, queries
+from tests.testkit.processes.cluster import free_ports
 
 older_server = older_revocations.server
 
@@ -59,11 +59,7 @@ def test_the_command_survives_servers_that_fail_during_its_write():
 
 
 def test_the_command_does_not_wait_for_an_address_that_has_never_answered(capsys):
-    with socket.socket() as unused:
-        unused.bind(("127.0.0.1", 0))
-
-        assert main(["revoke", "-host=a"], {"CASERVER_HTTP_ADDR": f"127.0.0.1:{unused.getsockname()[1]}"}) == 1
-
+    assert main(["revoke", "-host=a"], {"CASERVER_HTTP_ADDR": f"127.0.0.1:{free_ports(1)[0]}"}) == 1
     assert "When a server answers, repeat the command" in capsys.readouterr().err
 
 
